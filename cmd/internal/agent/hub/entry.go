@@ -98,7 +98,7 @@ func (h *Hub) HandleOutbox(ctx context.Context, tx *outbox.Tx, om outbox.Message
 			tx.SetResult(r.reply)
 		}
 	case errors.Is(r.err, outbox.ErrNotNow):
-	// A group job that was interrupted by shutdown is excluded, because its sender must learn that it started.
+	// ErrStopping does not postpone a group job that has started, because its sender must learn of the attempt.
 	case !r.attempted || errors.Is(r.err, ErrStopping) && m.Group == "":
 		return fmt.Errorf("%w: %w", outbox.ErrNotNow, r.err)
 	case r.cutoff == byCrash:

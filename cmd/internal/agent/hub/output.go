@@ -2,8 +2,8 @@ package hub
 
 import "github.com/parley-mesh/parley/internal/control/api"
 
-// output models the agent's own printing as an answering listener that is in no audience. A stopped terminal
-// therefore blocks only the messages that are to be printed.
+// output models the agent's own printing as a separate answering listener, which is not in the index. A stopped
+// terminal therefore blocks only the messages that the agent would print.
 type output struct {
 	listener   *listener
 	isPrinting bool // printAssigned is running

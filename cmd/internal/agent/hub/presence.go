@@ -9,33 +9,31 @@ import (
 // detached listener. The wait is limited because a full queue blocks senders.
 const recoveryTimeout = time.Minute
 
-// maxEnded is the number of detached listeners beyond which those with an empty queue are forgotten.
+// maxEnded is how many detached listeners the hub remembers. Those with queued messages may exceed the limit.
 const maxEnded = 64
 
-// presence is the availability of a listener, which determines the messages that it gets or that wait for it.
+// presence is a listener's availability. It determines which messages the listener gets, and which wait for it.
 type presence uint8
 
 const (
-	serving    presence = iota // it gets new messages when it has a slot
-	recovering                 // its command is down, and acknowledged messages wait for it
-	down                       // its command is down, and nothing waits for it
-	draining                   // it gets only the acknowledged messages that arrived before the drain
-	spent                      // it has reached its message limit
-	ended                      // it has detached, and acknowledged messages wait for a successor
+	serving    presence = iota // gets new messages when a slot is free
+	recovering                 // the command is down, and acknowledged messages wait for it
+	down                       // the command is down, and no messages wait for it
+	draining                   // gets only the acknowledged messages that arrived before the drain
+	spent                      // has reached its message limit
+	ended                      // detached; acknowledged messages wait for a replacement
 	forgotten
 )
 
 // ownsTopics reports whether a handler with this presence prevents printers from consuming its messages.
 func (p presence) ownsTopics() bool { return p <= draining }
 
-// isAttached reports whether the listener's client is connected.
 func (p presence) isAttached() bool { return p < ended }
 
 // isAwaited reports whether acknowledged messages wait for a listener with this presence although it is not serving.
 func (p presence) isAwaited() bool { return p != serving && p != down && p != forgotten }
 
-// computePresence derives the current presence of l. Other code must use the presence instead of combining these
-// fields itself.
+// computePresence derives the current presence of l. Other code must read l.presence instead of repeating this logic.
 func (l *listener) computePresence(hub state) presence {
 	withinRecovery := func(since time.Time) bool { return hub == running && time.Since(since) < recoveryTimeout }
 	switch {

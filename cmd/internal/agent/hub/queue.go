@@ -46,7 +46,6 @@ func newQueue(memory *budget.Budget) queue {
 	}
 }
 
-// add puts m behind all older messages of its lane.
 func (q *queue) add(m *message) *list.Element {
 	lane := q.lanes[m.lane]
 	if lane == nil {
@@ -79,8 +78,8 @@ func (q *queue) remove(key laneKey, e *list.Element) {
 	}
 }
 
-// next returns the oldest message that may start and whose number is at most last, or nil. Messages from nodes take
-// priority over plain ones.
+// next returns the oldest message that may start and whose number is at most last, or nil. Messages from Parley nodes
+// take priority over those from plain SP sockets.
 func (q *queue) next(last uint64) (next *message) {
 	for key, lane := range q.lanes {
 		m := lane.Front().Value.(*message)

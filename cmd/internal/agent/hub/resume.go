@@ -19,8 +19,8 @@ import (
 //     holds, and the hub prefers that listener for them. This takes no job away from another listener, so it needs no
 //     secret.
 
-// reconnectWindow is how long after the first client the others are expected to reconnect. Their backoff is at most a
-// second.
+// reconnectWindow is how long the hub waits for other clients after the first one has reconnected. A client's backoff
+// is at most a second.
 const reconnectWindow = 2 * time.Second
 
 // maxOrphans bounds Hub.orphans. Beyond it, an arbitrary entry is dropped.
@@ -29,15 +29,15 @@ const maxOrphans = 4096
 // resumption is a listener's state for resuming jobs.
 type resumption struct {
 	expected          map[string]bool // IDs of the jobs that its client holds and that have not been redelivered yet
-	reconnectDeadline time.Time       // zero unless it has reconnected and found no predecessor
-	release           *time.Timer     // fails its held jobs; nil unless it holds any
+	reconnectDeadline time.Time       // end of reconnectWindow; set only for a reconnected client whose earlier listener is unknown
+	release           *time.Timer     // fails the jobs held for a disconnected client; nil if there are none
 }
 
-// lose is like detach for a listener whose client may reconnect.
+// lose detaches a listener whose connection broke. It may hold the listener's stored jobs until the client reconnects.
 func (h *Hub) lose(l *listener) {
 	h.mu.Lock()
 	defer h.unlock(nil)
-	// Supervisors routinely kill a worker that drains for too long, which is not the fault of its jobs.
+	// A disconnect during a drain is not a crash, because supervisors routinely kill a worker that drains for too long.
 	l.hasCrashed = l.drain == nil
 	hasJobs := slices.ContainsFunc(slices.Collect(maps.Values(l.given)), (*delivery).isResumable)
 	if hasJobs && l.presence == serving && l.opts.ReturnTime > 0 {
@@ -50,13 +50,14 @@ func (h *Hub) lose(l *listener) {
 	h.detachLocked(l)
 }
 
-// isResumable reports whether d is a stored job, still awaited or told to stop, at a client that supports resuming.
+// isResumable reports whether d can be handed to its client again after a reconnect. That requires a stored job that is
+// either unsettled or was told to stop.
 func (d *delivery) isResumable() bool {
 	return d.to.opts.Resume != "" && d.msg.Kind == api.KindOutbox && (d.msg.at == d || d.stopped != nil)
 }
 
-// isRemoteJob reports whether d is a stored job at a remote client, which keeps running if the network loses its
-// cancellation. Its sender is told that it was cancelled only once the client has answered.
+// isRemoteJob reports whether d is a stored job at a remote client. Such a job keeps running if the network loses its
+// cancellation, so the hub confirms a cancellation to the sender only after the client has answered.
 func (d *delivery) isRemoteJob() bool {
 	return d.to.opts.Resume != "" && d.to.opts.ReturnTime > 0 && d.to.role == answers && d.msg.Kind == api.KindOutbox
 }
@@ -100,7 +101,8 @@ func (h *Hub) releaseJobsLocked(l *listener, err error) {
 	l.overdue.stop()
 }
 
-// resumeLocked transfers the jobs of its predecessor to the new listener l, and records the jobs that l expects.
+// resumeLocked gives the new listener l the jobs of the earlier listener with the same secret. It also records the jobs
+// that l's client says it holds.
 func (h *Hub) resumeLocked(l *listener) {
 	if l.opts.Resume == "" {
 		return
@@ -163,8 +165,9 @@ func holderOf(a *audience, m *message) *listener {
 	return a.find(func(l *listener) bool { return l.expected[m.ID] && l.presence == serving })
 }
 
-// timeToAwaitHolder returns how long the job m should wait for the client that holds it, if all of its listeners have
-// only just reconnected. Otherwise the first client to reconnect would get the jobs of the others.
+// timeToAwaitHolder returns how long to delay the job m, in case the client that is still running it is about to
+// reconnect. The delay applies only if all of m's listeners have just reconnected. Without it, the first client to
+// reconnect would get the other clients' jobs.
 func (h *Hub) timeToAwaitHolder(m *message) time.Duration {
 	h.mu.Lock()
 	defer h.mu.Unlock()

@@ -21,7 +21,6 @@ func (h *Hub) acceptLocked(m *message) {
 	h.routeLocked(m)
 }
 
-// isRefusedLocked reports whether m must be rejected because the agent is shutting down.
 func (h *Hub) isRefusedLocked(m *message) bool {
 	return h.state == closed || h.state == stopping && m.Kind == api.KindOutbox
 }
@@ -60,7 +59,7 @@ func (h *Hub) routeLocked(m *message) {
 	case decider == byAgent:
 		h.offerToOutputLocked(m)
 	case m.claim == unclaimed && h.enqueueLocked(m, a.listeners):
-		// m waits for the successor of a detached listener.
+		// m waits for a detached listener to be replaced.
 	case m.failure != nil:
 		h.settleLocked(m, result{err: m.failure})
 	default:
@@ -68,7 +67,6 @@ func (h *Hub) routeLocked(m *message) {
 	}
 }
 
-// rerouteLocked routes each matching waiting message again, oldest first.
 func (h *Hub) rerouteLocked(match func(*message) bool) {
 	for e := h.waiting.Front(); e != nil; {
 		m := e.Value.(*message)
@@ -84,7 +82,7 @@ func (m *message) fits(l *listener) bool { return l.isServingHandler() && l.admi
 
 func (l *listener) isServingHandler() bool { return l.role == answers && l.presence == serving }
 
-// admits reports whether l may start m, given the stored jobs that l is running or is reserved for.
+// admits reports whether the rules for isolated and abandoned jobs allow l to start m.
 func (l *listener) admits(m *message) bool {
 	switch {
 	case m.Kind != api.KindOutbox:
@@ -178,7 +176,6 @@ func (h *Hub) occupyLocked(d *delivery, now time.Time) {
 	h.touchLocked(l)
 }
 
-// mayQueue reports whether m may wait in the queue of l.
 func (l *listener) mayQueue(m *message) bool {
 	switch {
 	case l.role == watches, l.role == prints && m.claim != unclaimed, l.waiting.hasOvertaken(m), !l.admits(m):
@@ -222,7 +219,7 @@ func (h *Hub) enqueueLocked(m *message, listeners []*listener) bool {
 	if m.stage != queued {
 		m.stage = queued
 		m.resume = timeout.Pause(m.ctx) // time in the queue does not count toward the handler's timeout
-		// Listeners that share a message share their load, so the first listener's overload rule serves for all.
+		// Use only the first listener's overload detector, because listeners that share messages have the same load.
 		m.wait = m.queueEntries[0].at.waiting.rule.Enqueue(m.Topic, m.Time, overload.DeadlineOf(m.ctx), func(wait *overload.Wait) { h.shed(m, wait) })
 		m.charge()
 		h.listLocked(m)
@@ -270,7 +267,7 @@ func (h *Hub) unlistLocked(m *message) {
 	}
 }
 
-// shed rejects m because the overload rule has cut its wait short.
+// shed rejects the queued message m because its listeners are overloaded.
 func (h *Hub) shed(m *message, wait *overload.Wait) {
 	h.mu.Lock()
 	defer h.unlock(nil)

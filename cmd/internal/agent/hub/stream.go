@@ -88,7 +88,6 @@ func (s *subscriber) handleStreamed(ctx context.Context, m pubsub.Message) error
 	return nil
 }
 
-// countToLimit counts a message, unless it is beyond the limit.
 func (s *subscriber) countToLimit() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -123,8 +122,8 @@ func (s *subscriber) mark(ctx context.Context) (seq uint64) {
 	}
 }
 
-// awaitHandled sends a mark without a message, and waits until the client has handled all messages streamed so far,
-// the subscription closes, or ctx is done.
+// awaitHandled waits until the client has handled all messages streamed so far, the subscription closes, or ctx is
+// done. It sends a mark without a message, and waits for the answer.
 func (s *subscriber) awaitHandled(ctx context.Context) {
 	s.mu.Lock()
 	s.seq++
@@ -153,9 +152,9 @@ func (s *subscriber) awaitHandled(ctx context.Context) {
 	}
 }
 
-// AwaitStreams waits until the messages of all streams have been written to their clients. A subscription regards
-// them as handled as soon as they are queued. If ctx is done first, AwaitStreams disconnects the remaining clients,
-// and returns the number of streams and messages affected.
+// AwaitStreams waits until the messages of all streams have been written to their clients. Draining the subscriptions
+// does not ensure this, because they count a message as handled once it is queued. If ctx is done first, AwaitStreams
+// disconnects the remaining clients, and returns the number of streams and messages affected.
 func (h *Hub) AwaitStreams(ctx context.Context) (unfinished, messages int) {
 	var stuck []api.Sink // collect first, because abandoning one connection may close several streams
 	for _, value := range h.subscribers.Range {

@@ -18,7 +18,8 @@ import (
 	"github.com/parley-mesh/parley/pubsub"
 )
 
-// knownTimeout is how long a subscriber waits for publishers to learn of it before it starts with a warning.
+// knownTimeout is how long Subscribe waits for publishers to learn of a subscription. After that, it proceeds with a
+// warning.
 const knownTimeout = 10 * time.Second
 
 // subscriber passes the messages of a subscription to a client as listener events. The subscription lasts as long as
@@ -118,7 +119,7 @@ func (h *Hub) newSubscriber(ctx context.Context, opts api.ListenOptions) (s *sub
 	}
 	parallel := s.slots
 	if s.group == "" {
-		parallel = max(parallel, 1) // handle waits for the slot
+		parallel = max(parallel, 1) // keep one handler even without slots; it blocks in awaitSlot
 	}
 	handle := s.handle
 	options := []pubsub.SubscribeOption{
@@ -190,7 +191,6 @@ func (s *subscriber) close(stopping context.Context) {
 	s.sub.Close()
 }
 
-// countLost counts a published message that a subscriber could not take, if the agent is stopping.
 func (h *Hub) countLost() {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -239,8 +239,8 @@ func (s *subscriber) handle(ctx context.Context, m pubsub.Message) error {
 	}
 }
 
-// awaitSlot waits until a subscriber without a group has a free slot. A subscription that is closing does not wait
-// for a command that is down.
+// awaitSlot waits until the client has a free slot. It returns immediately for a group subscription, which pubsub
+// already limits. A subscription that is closing does not wait for a command that is down.
 func (s *subscriber) awaitSlot(ctx context.Context) error {
 	stopping, stopped := s.stopping, false
 	for {
@@ -274,7 +274,6 @@ func (s *subscriber) awaitSlot(ctx context.Context) error {
 	}
 }
 
-// offer gives m to the client once.
 func (s *subscriber) offer(ctx context.Context, id string, m pubsub.Message) (api.Answer, error) {
 	seq, limit, answered := s.begin()
 	if answered == nil {
@@ -300,7 +299,7 @@ func (s *subscriber) offer(ctx context.Context, id string, m pubsub.Message) (ap
 		reason = errListenerStuck.Error()
 	case <-ctx.Done():
 	}
-	// Wait for the command to exit, so that it keeps its slot, unless the agent is shutting down.
+	// Cancel the command and wait for it to exit, so that its slot is not reused early. A shutdown ends the wait.
 	brief, cancel := context.WithTimeout(s.ctx, stopTimeout)
 	defer cancel()
 	s.emit(brief, api.ListenerEvent{Type: api.ListenerCancel, Seq: seq, Reason: reason})
@@ -347,7 +346,8 @@ func (s *subscriber) begin() (seq uint64, limit time.Duration, answered chan api
 	return s.seq, s.answerLimit(), s.pending[s.seq]
 }
 
-// forget stops waiting for the answer to seq, and unsubscribes after the last message of the limit.
+// forget stops waiting for the answer to seq. It unsubscribes once the message limit is reached and no answers are
+// pending.
 func (s *subscriber) forget(seq uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

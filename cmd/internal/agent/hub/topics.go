@@ -63,7 +63,7 @@ func (h *Hub) rememberPatternsLocked(l *listener) {
 	}
 }
 
-// isListed reports whether l is a listener that handles messages, even if its command is down.
+// isListed reports whether Topics and Served include the patterns of l.
 func (l *listener) isListed() bool { return l.role != watches && l.presence < draining }
 
 // Topics returns the sorted patterns of the listeners that handle messages.
@@ -145,8 +145,8 @@ func (h *Hub) noListenerLocked(a *audience, kind string) *NoListenerError {
 	return e
 }
 
-// cannotRun returns a rejection detail that refers to the status report instead of quoting the error, because the
-// policy controls who may read the report.
+// cannotRun returns the rejection detail for a handler that cannot run. It points to the status report instead of
+// quoting the error, because the policy controls who may read the report.
 func (h *Hub) cannotRun() string {
 	return " " + wiretext.HandlerCannotRun + `, see "parley info ` + h.node + `")`
 }
