@@ -6,9 +6,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// cacheHeadByPage makes the kernel cache the start of a file in individual pages. After a long read or write, Linux
-// keeps many pages in one folio, and counts all of it as dirty when one page changes. Every commit changes the start
-// of the file. The calls are only hints, so errors are ignored.
+// cacheHeadByPage reduces the data written per commit, by making the kernel cache the start of the file in individual
+// pages. Every commit changes that part. Linux may otherwise keep it in one large folio, all of which counts as dirty
+// when one page changes. The calls are only hints, so errors are ignored.
 func cacheHeadByPage(file *os.File) {
 	const head = 1 << 20
 	_ = unix.Fadvise(int(file.Fd()), 0, head, unix.FADV_DONTNEED)

@@ -55,7 +55,7 @@ type condition struct {
 	disabled   atomic.Pointer[DisabledError] // never cleared
 	locksLost  atomic.Bool                   // bbolt panicked while holding its locks, so any further call would block
 	writeError atomic.Pointer[error]         // error of the latest write
-	damage     atomic.Pointer[error]         // never cleared, because a later success may have used other pages
+	damage     atomic.Pointer[error]         // damage found by a transaction; never cleared, because a later success may have used other pages
 }
 
 const damageRemedy = "check the disk and restart the node, which then repairs the file or reports how to replace it"
@@ -116,9 +116,9 @@ func (s *Store) verifyFileLocked() error {
 // verifyInterval is how long reads rely on an earlier check of the file's path.
 const verifyInterval = 10 * time.Millisecond
 
-// verifyBeforeLocked verifies the file before a new transaction. Reads are frequent, and an unlinked file still has
-// its committed data, so most reads check only the size of the open file. That check cannot be skipped: bbolt would
-// fault on a truncated file while holding its locks, and block concurrent transactions forever.
+// verifyBeforeLocked verifies the file before a new transaction. To keep reads cheap, most of them check only the size
+// of the open file, since an unlinked file still has its committed data. The size check cannot be skipped: bbolt would
+// fault on a truncated file while holding its locks, and block other transactions forever.
 func (s *Store) verifyBeforeLocked(writable bool) error {
 	if at := s.verified.Load(); !writable && s.db != nil && at != nil && time.Since(*at) < verifyInterval {
 		least := s.size.Load()
@@ -151,7 +151,8 @@ func (s *Store) beginLocked(writable bool) (tx *bbolt.Tx, err error) {
 	if err != nil {
 		return nil, err
 	}
-	// A reader may already see a commit that the writer has not recorded yet.
+	// An unexpected ID means that the file was overwritten. A reader may see a newer ID, from a commit that the writer
+	// has not recorded yet.
 	if id := int64(tx.ID()); latest > 0 && (id < latest || writable && id != latest+1) {
 		_ = Guarded(tx.Rollback)
 		return nil, s.disable(changedFile("overwritten"))
@@ -166,16 +167,16 @@ func (s *Store) closeDBLocked() error {
 	switch {
 	case db == nil:
 		return nil
-	case s.locksLost.Load(): // the mapping stays until the process exits
+	case s.locksLost.Load(): // db.Close would block, so the memory mapping stays until the process exits
 		unlock(fileOf(db))
 		return fileOf(db).Close()
 	}
 	return Guarded(db.Close)
 }
 
-// Condition reports the most serious problem of the Store: why it is disabled, or else any damage that a transaction
-// has found, or else the error of the latest write. The first two come with a remedy. All results are empty for a
-// healthy Store. Condition does not wait for transactions.
+// Condition reports the Store's most serious problem, without waiting for transactions. In order of severity, it
+// reports why the Store is disabled, damage that a transaction has found, or the error of the latest write. The first
+// two come with a remedy. All results are empty for a healthy Store.
 func (s *Store) Condition() (disabled, remedy, writeError string) {
 	cause := s.disabled.Load()
 	if s.mu.TryRLock() {
@@ -202,7 +203,8 @@ func (s *Store) noteWrite(err error) {
 	}
 }
 
-// LogWriteError logs a failed commit. A disabled store fails every commit, so its errors go to quiet instead.
+// LogWriteError logs a failed commit through the function to. A disabled store fails every commit, so its errors go to
+// quiet instead.
 func LogWriteError(to func(string, ...any), quiet *ratelog.Log, err error, args ...any) {
 	args = append(args, slog.Any("err", err))
 	if cause, ok := errors.AsType[*DisabledError](err); ok {

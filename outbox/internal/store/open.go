@@ -20,8 +20,8 @@ import (
 // newSuffix marks a file that is still being written.
 const newSuffix = ".new"
 
-// emptySuffix marks the temporary files of createFile. A crash may leave one behind as a hard link to the store, so
-// it must differ from newSuffix, whose file copyTo truncates.
+// emptySuffix marks the temporary files of createFile. It must differ from newSuffix: a crash may leave such a file
+// behind as a hard link to the store, and copyTo would truncate it.
 const emptySuffix = ".empty"
 
 // lockWait is how long to wait for an exiting process to release the file.
@@ -88,8 +88,9 @@ func verifyFile(path string) error {
 	}
 	defer file.Close()
 	cacheHeadByPage(file)
-	// A shared lock keeps writers out during the check. bbolt unlocks only files that it opens for writing, and
-	// closes its descriptor after a failure, so it gets a duplicate that shares the lock with file.
+	// bbolt takes a shared lock, which keeps writers out during the check. It does not unlock a read-only file, and it
+	// closes its descriptor on failure. Give it a duplicate descriptor, so that the lock can still be released through
+	// file.
 	defer unlock(file)
 	db, err := openRaw(path, &bbolt.Options{ReadOnly: true}, func(string, int, os.FileMode) (*os.File, error) {
 		return duplicate(file)

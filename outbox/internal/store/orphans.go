@@ -2,8 +2,8 @@ package store
 
 import "encoding/binary"
 
-// maxLeafBytes limits how much is read as one leaf. bbolt does not split a leaf of up to four values, and a value has
-// at most about 16 MiB.
+// maxLeafBytes limits the size of a leaf page that readOrphan reads. bbolt does not split a leaf of up to four values,
+// and a value has at most about 16 MiB.
 const maxLeafBytes = 80 << 20
 
 // orphans calls found for each key and value in the leaf pages that the walk did not reach. These include the leaves

@@ -35,7 +35,6 @@ const (
 	maxPageSize = 16 << 20
 )
 
-// pages reads and validates the pages of a bbolt file.
 type pages struct {
 	file     *os.File
 	size     int64
@@ -179,11 +178,11 @@ func (p *pages) elements(path [][]byte, id uint64, b, low, high []byte, depth in
 	kind, count := binary.NativeEndian.Uint16(b[8:]), int(binary.NativeEndian.Uint16(b[10:]))
 	branch := kind == pageBranch
 	if !branch && kind != pageLeaf {
-		p.seen[id] = false // orphans may still find a leaf there
+		p.seen[id] = false // let the search for orphans try this page as a leaf
 		return p.damaged(brokenStructure("page %d is of kind %#x", id, kind))
 	}
-	// A wrong count would silently hide the last elements. Check it against the first key, which bbolt puts directly
-	// after them.
+	// A wrong count would silently hide the last elements. Check it against the offset of the first key, which directly
+	// follows the elements.
 	if implied := impliedCount(b, branch); implied != count {
 		if err := p.damaged(brokenStructure("page %d has %d elements, but space for %d", id, count, implied)); err != nil {
 			return err

@@ -19,13 +19,13 @@ const (
 	maxGrowth = 16 << 20
 )
 
-// recheckBackoff grows because each failed commit verifies the whole file.
+// recheckBackoff spaces out the rechecks, because each failed commit verifies the whole file.
 var recheckBackoff = await.Backoff{Min: 2 * time.Second, Max: 30 * time.Second}
 
 // RecheckDue returns a channel that fires when the writer should call Recheck. The channel is nil unless writes
 // are failing, so a healthy Store has no timer.
 func (s *Store) RecheckDue() <-chan time.Time {
-	// A write that touches no page would not prove that a damaged page is readable again.
+	// Do not recheck after damage, because an empty commit cannot show that the damaged page is readable again.
 	if s.writeError.Load() == nil || s.damage.Load() != nil || s.disabled.Load() != nil {
 		s.recheckAt, s.recheckBackoff = time.Time{}, recheckBackoff
 		return nil

@@ -13,9 +13,9 @@ import (
 	"github.com/parley-mesh/parley/internal/storage/fsutil"
 )
 
-// reopen verifies and opens the file, unless s.db is no longer stale because another goroutine has reopened it. stale
-// is nil initially and after a failed attempt. reopen never creates a file, because an empty one would hide the data
-// loss.
+// reopen verifies and opens the file. stale is the database that the caller wants replaced, or nil if none is open. If
+// s.db differs, another goroutine has already reopened the file. reopen never creates a file, because an empty one
+// would hide the data loss.
 func (s *Store) reopen(stale *bbolt.DB) error {
 	s.reopening.Lock()
 	defer s.reopening.Unlock()
@@ -109,10 +109,9 @@ func copyTo(disk fsutil.Disk, path string, from io.WriterTo) error {
 
 // rollbackGuard prevents a failed commit on a damaged file from crashing the process.
 //
-// To roll back a commit, bbolt walks the whole file in a separate goroutine, where a panic cannot be recovered. It
-// logs the failure first, so its logger is the only hook that runs early enough. The guard verifies the file there
-// and, if that fails, unwinds the commit to Guarded. The pages that the commit allocated stay unused until the file
-// is reopened.
+// To roll back a commit, bbolt walks the whole file in a separate goroutine, where a panic cannot be recovered. bbolt
+// logs the failure first, so the guard acts as its logger and verifies the file at that point. If the file is damaged,
+// the guard unwinds the commit to Guarded. The pages that the commit allocated stay unused until the file is reopened.
 type rollbackGuard struct {
 	*bbolt.DefaultLogger // discards all output
 	file                 *os.File

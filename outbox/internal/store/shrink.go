@@ -23,7 +23,7 @@ func (s *Store) Shrink(mayPunch bool) (size int64, err error) {
 	size, err = s.writeCompact()
 	if errors.Is(err, ErrDiskFull) && mayPunch {
 		var punchErr error
-		s.WhileIdle(func() { punchErr = PunchUnused(s.path) }) // a reader may use the pages of an earlier commit
+		s.WhileIdle(func() { punchErr = PunchUnused(s.path) }) // wait for readers, which might still use freed pages
 		if punchErr == nil {
 			size, err = s.writeCompact()
 		}
