@@ -12,7 +12,6 @@ func (a *Agent) HasIdentity() bool { return a.cfg.Cluster.Security != nil }
 
 func serial(id *identity.Identity) string { return id.Certificate().SerialNumber.Text(16) }
 
-// identity describes the node's identity, or returns nil if it has none.
 func (a *Agent) identity() *api.Identity {
 	if !a.HasIdentity() {
 		return nil

@@ -74,7 +74,7 @@ const lookupTimeout = 5 * time.Second
 // resolver looks up host names. Tests replace it.
 var resolver = net.DefaultResolver
 
-// onlyLoopback reports whether HOST, HOST:PORT or :PORT has only loopback addresses.
+// onlyLoopback reports whether addr resolves only to loopback addresses. addr is HOST, HOST:PORT or :PORT.
 func onlyLoopback(addr string) (bool, error) {
 	host, _, err := net.SplitHostPort(addr)
 	if err != nil {

@@ -25,11 +25,10 @@ import (
 // support the query.
 const queryTopic = protocol.TopicListener
 
-// groupQueryTopic is the listener query for a message to a group, whose name follows the topic after a zero byte. It
-// has a separate topic so that an older agent rejects the query instead of answering for the whole node.
+// groupQueryTopic is the listener query for a message to a group. The request has a zero byte and the group's name
+// appended. A separate topic makes older agents reject the query instead of answering for the whole node.
 const groupQueryTopic = protocol.TopicListenerGroup
 
-// queryFor returns the topic of the listener query for a message to group, which may be empty.
 func queryFor(group string) string {
 	if group == "" {
 		return queryTopic
@@ -52,7 +51,7 @@ func parseQuery(body []byte) (kind, topic, group string, ok bool) {
 
 const (
 	queryTimeout    = 2 * time.Second
-	queryRoundTrips = 4                      // timeout in round trips for a high-latency peer; enough to open a connection
+	queryRoundTrips = 4                      // minimum timeout in round trips; enough to open a connection
 	queryInterval   = 100 * time.Millisecond // polling interval of a call that waits for a listener
 	yesTTL          = time.Second            // how long "yes" is cached, so that a stream of pushes needs few queries
 	noAnswerTTL     = 30 * time.Second       // how long the lack of an answer is cached, so that it delays few calls
@@ -105,7 +104,7 @@ type route struct{ node, kind, topic string }
 
 type routeState struct {
 	instance uint64
-	until    time.Time // expiry of the entry for this instance
+	until    time.Time // when the entry expires
 	listened bool      // the topic had a listener at this or an earlier instance
 
 	missing *hub.NoListenerError // the cached answer if it was "no", else nil
@@ -151,7 +150,8 @@ func (n *Node) queryListener(ctx context.Context, kind string, to api.SendOption
 		if state.listened {
 			missing.Near = nil // not a typo: the peer has restarted and forgotten the topic
 		}
-		if kind == api.KindOutbox && len(missing.Near) == 0 { // this only causes a warning, so cache it to avoid a round trip per message
+		// For a stored message "no" causes only a warning, so cache it to avoid a round trip per message.
+		if kind == api.KindOutbox && len(missing.Near) == 0 {
 			n.routes.set(r, routeState{peer.Instance, time.Now().Add(min(time.Since(begun), yesTTL)), state.listened, missing})
 		}
 		return missing
@@ -167,9 +167,9 @@ func (n *Node) queryListener(ctx context.Context, kind string, to api.SendOption
 	return nil
 }
 
-// retryUntilListening makes a call. With to.Wait, if the call finds no listener, an empty group or a node that is
-// shutting down, it waits for a listener and retries. It returns the last rejection after three quarters of the
-// timeout of ctx or of the time to live, whichever is shorter, measured from begun.
+// retryUntilListening calls call. If to.Wait is set and the call finds no listener, an empty group or a node that is
+// shutting down, it waits for a listener and retries. The retries may use three quarters of ctx's timeout or of the
+// message's TTL, whichever is shorter, measured from begun. After that, it returns the last rejection.
 func (n *Node) retryUntilListening(ctx context.Context, kind string, to api.SendOptions, begun time.Time, call func(api.SendOptions) error) error {
 	if !to.Wait {
 		return call(to)

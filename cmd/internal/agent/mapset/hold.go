@@ -21,7 +21,7 @@ const (
 	// holdOverhead is the memory that a hold uses here and in its session, in addition to its key and value.
 	holdOverhead = 1 << 10
 
-	// rewriteInterval is the delay between attempts to write the entries of stale keys.
+	// rewriteInterval is the delay between attempts to update a key after its release failed to write.
 	rewriteInterval = time.Second
 )
 
@@ -30,7 +30,7 @@ const (
 type holds struct {
 	mu    await.Mutex        // held while writing to the map, so that entries stay consistent with byKey
 	byKey map[string][]*hold // oldest first; never empty
-	stale map[string]bool    // keys whose entry a release could not write; nil unless a timer will call rewriteStale
+	stale map[string]bool    // keys that could not be updated after a release; non-nil while rewriteStale is scheduled
 }
 
 // A hold is one claim on a key.

@@ -13,15 +13,14 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
-// settlePollInterval is how often a watch checks whether the replica has settled. It polls because not every
-// condition has an event.
+// settlePollInterval is how often a watch calls hasSettled. It polls because not all of the conditions have events.
 const settlePollInterval = 100 * time.Millisecond
 
 // WatchAgain is like Watch, for a client that resumes an earlier watch. Such a client treats any known key that does
-// not arrive before the Ready marker as deleted, so WatchAgain delays the marker until the replica has settled.
-// Changes are not delayed unless the replica is behind.
+// not arrive before the Ready marker as deleted. WatchAgain therefore delays the marker until the replica has caught up
+// or has no peer to wait for. Changes are not delayed unless the replica is behind.
 //
-// grace is how long other nodes are given to find this one, measured from when it opened the map.
+// grace is how long after opening the map this node waits for other nodes to find it.
 func (m *Map) WatchAgain(ctx context.Context, prefix string, grace time.Duration) iter.Seq2[api.MapEntry, error] {
 	hasSettled := func() bool { return m.hasSettled(grace) }
 	return func(yield func(api.MapEntry, error) bool) {
@@ -37,7 +36,8 @@ func (m *Map) WatchAgain(ctx context.Context, prefix string, grace time.Duration
 				return
 			}
 		}
-		// Start a new watch, because only that lists everything that the replica has fetched before its marker.
+		// Start a new watch, because only a watch's initial listing guarantees that all current keys precede the Ready
+		// marker.
 		for e, err := range m.Watch(ctx, prefix) {
 			if e.Ready {
 				for key := range early { // deleted between the two watches
@@ -64,7 +64,7 @@ func (m *Map) hasSettled(grace time.Duration) bool {
 	switch {
 	case state == api.SyncCaughtUp:
 		return true
-	case time.Since(m.opened) < grace: // the first node of a cluster has no seeds, and the others dial it
+	case time.Since(m.opened) < grace: // a node without seeds may be alone only because the others have not dialed it yet
 		return false
 	case m.spec.MapOptions != cluster.MapOptions{}: // owned and expiring keys must disappear even on a partitioned node
 		return true

@@ -34,7 +34,7 @@ type Set struct {
 	byName map[string]*Map
 }
 
-// New returns an empty Set. Its holds and stalled clients are charged to memory.
+// New returns an empty Set. The memory used by held keys and stalled clients counts against the given budget.
 func New(node *cluster.Node, memory *budget.Budget, log *slog.Logger) *Set {
 	return &Set{
 		node: node, log: log, byName: make(map[string]*Map),
@@ -60,8 +60,8 @@ func (s *Set) Add(specs []Spec) error {
 	return nil
 }
 
-// Retain closes the maps that are not in specs. It does not change the options of a map, which would lose its keys,
-// but reports whether specs asks for different ones.
+// Retain closes the maps that are not in specs. It reports whether specs has different options for a remaining map. It
+// does not apply those options, because that would lose the map's keys.
 func (s *Set) Retain(specs []Spec) (optionsDiffer bool) {
 	for _, m := range s.sorted() {
 		if wanted, ok := specOf(specs, m.spec.Name); ok {
