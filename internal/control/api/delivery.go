@@ -21,7 +21,7 @@ type Delivery struct {
 	Headers codec.Headers
 	Body    []byte
 
-	Trace  bool // KindSend: time the steps
+	Trace  bool // KindSend: measure the duration of each step
 	DryRun bool // with Trace: ping the receiver and check its listener, but deliver nothing
 
 	First Attempt // an attempt that a session has already started; if nil, Deliver makes the first
@@ -29,7 +29,7 @@ type Delivery struct {
 	Put wiring.PutOptions // KindOutbox: set within the agent, never by a client
 }
 
-// IsGossip reports whether d is a best-effort broadcast, which reaches no group and carries no headers.
+// IsGossip reports whether d is a best-effort broadcast without a group or headers, which is sent by gossip.
 func (d Delivery) IsGossip() bool {
 	return d.Kind == KindBroadcast && !d.Reliable && d.Node == "" && d.Headers.IsZero()
 }
@@ -44,8 +44,8 @@ type Result struct {
 	Published Published // KindPublish
 }
 
-// Check returns a fault if the receipt of a broadcast or publish reports a failure. Every entry point calls it on a
-// Result. Deliver does not, because the receipt is shown in either case.
+// Check returns a fault if the receipt of a broadcast or publish reports a failure. Deliver leaves this check to its
+// caller, which shows the receipt whether or not it reports a failure.
 func (d Delivery) Check(r Result) error {
 	switch d.Kind {
 	case KindBroadcast:

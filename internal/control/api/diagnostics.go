@@ -6,7 +6,7 @@ import (
 
 // Pair identifies the two nodes of a round trip measurement.
 type Pair struct {
-	From string `json:"from,omitempty"` // empty: the local node
+	From string `json:"from,omitempty"` // empty means the local node
 	To   string `json:"to"`
 }
 

@@ -6,13 +6,13 @@ import (
 	"github.com/parley-mesh/parley/internal/text/display"
 )
 
-// OutboxContents counts the contents of an agent's outboxes, which would be lost with its disk. It is the response to
-// PathLeave; an older agent sends no fields.
+// OutboxContents counts what an agent's outboxes still hold, and what would be lost with its disk. It is the response
+// to PathLeave; an older agent sends no fields.
 type OutboxContents struct {
 	Waiting  uint64 `json:"waiting,omitempty"` // includes running jobs
 	Delayed  uint64 `json:"delayed,omitempty"`
 	Dead     uint64 `json:"dead,omitempty"`
-	Results  uint64 `json:"results,omitempty"`  // whether or not they were fetched
+	Results  uint64 `json:"results,omitempty"`  // stored job results, including those already fetched
 	Disabled string `json:"disabled,omitempty"` // why an outbox cannot be counted, and the remedy
 	DataDir  string `json:"data_dir,omitempty"`
 }

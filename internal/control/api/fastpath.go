@@ -10,8 +10,8 @@ import (
 // Attempt is a send or request that has already been passed to the agent's Messenger.
 type Attempt interface {
 	Started() time.Time
-	// Await must be called once. It returns the reply, the member and the Messenger's error, as if the call had been
-	// made with ctx.
+	// Await waits for the attempt, and returns the reply, the group member and the Messenger's error. ctx acts as the
+	// context of the original call. Await must be called once.
 	Await(ctx context.Context) (Result, error)
 }
 

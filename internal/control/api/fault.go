@@ -29,7 +29,7 @@ const (
 	CodeHandlerFailed Code = "handler_failed"    // the handler returned an error
 	CodeNoListener    Code = "no_listener"       // the receiver has no listener for the topic
 	CodeNoService     Code = "no_service"        // the node has no mailbox
-	CodeRefused       Code = "refused"           // the policy denies the call, another node answered, or the keys differ
+	CodeRefused       Code = "refused"           // the policy denies the call, the wrong node answered, or the keys differ
 	CodeBusy          Code = "busy"              // a limit was reached
 	CodeTaken         Code = "name_taken"        // another process on this node offers the service
 	CodeNameConflict  Code = "name_conflict"     // another node has taken the name of the agent
@@ -102,7 +102,7 @@ const (
 //
 // Message and Reason are rendered from the fault's parts. To change them, use a method such as [Fault.WithAdvice].
 type Fault struct {
-	Code    Code     `json:"code"`              // stable
+	Code    Code     `json:"code"`
 	Exit    int      `json:"exit,omitempty"`    // exit code of a command; the gateway omits it
 	Message string   `json:"message"`           // one sentence: what was tried, on which node, and what to do next
 	Reason  string   `json:"reason,omitempty"`  // Message without its advice, if that is known; the gateway omits it

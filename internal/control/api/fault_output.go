@@ -19,9 +19,8 @@ type FaultWithOutput struct {
 // faultFields is a Fault without its JSON methods.
 type faultFields Fault
 
-// maxCause is the length of the longest Cause that is included in JSON. A longer one, such as a handler's error,
-// appears only in Message and Reason, because another copy could exceed the size limit that older clients apply to a
-// fault.
+// maxCause limits the length of a Cause in JSON. A longer one is omitted, because Message and Reason already contain
+// it, and a third copy could exceed the size limit of older clients.
 const maxCause = 256
 
 func (f *Fault) fields() faultFields {

@@ -11,7 +11,8 @@ import (
 // This file builds the message of a Fault from its parts. The methods that change a part return a copy, because a
 // fault may be shared between calls.
 
-// Explain returns a Fault whose cause and advice stay separate. See NewFault for the other arguments.
+// Explain returns a Fault that keeps its cause and advice separate, so that the advice can be reworded. See NewFault
+// for the other arguments.
 func Explain(code Code, outcome, cause string, advice Advice, err error) *Fault {
 	f := NewFault(code, outcome, cause, err)
 	f.Cause, f.Reason = cause, cause
@@ -46,8 +47,8 @@ func (f Fault) Suggesting(suggestion string) *Fault {
 	return f.render()
 }
 
-// WithAside is like Suggesting, for a suggestion from the end of a receiver's error text. It follows the cause with
-// the receiver's own punctuation, as in " (did you mean orders?)".
+// WithAside is like Suggesting, for a suggestion taken from the end of a receiver's error text. aside is appended to
+// the cause verbatim, so it must include its punctuation, as in " (did you mean orders?)".
 func (f Fault) WithAside(aside string) *Fault {
 	f.Suggestion, f.aside = strings.Trim(aside, " ;()"), aside
 	return f.render()
@@ -76,13 +77,14 @@ func (f Fault) In(w Wording) *Fault {
 	return f.render()
 }
 
-// Why returns the cause with the receiver's suggestion, for a report that already shows the call and its outcome.
+// Why returns the cause, followed by any suggestion from the receiver. It is for reports that already show the call and
+// its outcome.
 func (f *Fault) Why() string { return cmp.Or(f.Cause, f.opening()) + f.aside }
 
 // opening returns the message up to its suggestion and advice.
 func (f *Fault) opening() string { return cmp.Or(f.statement, f.Message) }
 
-// render sets Message and Reason from the parts, and returns f. It is the only function that joins them.
+// render rebuilds Message and Reason from the parts, and returns f.
 func (f *Fault) render() *Fault {
 	f.statement = f.opening()
 	reason, suggestion := f.statement+f.aside, f.Suggestion

@@ -9,7 +9,7 @@ type GroupMember struct {
 
 // GroupLoad mirrors unicast.GroupStats.
 type GroupLoad struct {
-	Slots    int    `json:"slots"` // 0: no limit
+	Slots    int    `json:"slots"` // 0 means no limit
 	Running  int    `json:"running"`
 	Waiting  int    `json:"waiting"` // senders that are waiting for a slot
 	Handled  uint64 `json:"handled"`

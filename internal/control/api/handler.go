@@ -17,18 +17,18 @@ type Handler struct {
 type CommandState struct {
 	Command    string        `json:"command"`
 	Worker     bool          `json:"worker,omitempty"`     // the command is long-lived and speaks JSON lines
-	Configured bool          `json:"configured,omitempty"` // it is a [[handler]]
-	Timeout    time.Duration `json:"timeout,omitempty"`    // for one message, in nanoseconds; 0: none
+	Configured bool          `json:"configured,omitempty"` // the handler comes from the configuration file
+	Timeout    time.Duration `json:"timeout,omitempty"`    // per message, in nanoseconds; 0 means no limit
 	Parallel   int           `json:"parallel"`             // configured slots
 	Ready      int           `json:"ready"`                // slots that are in service
 	Starting   int           `json:"starting,omitempty"`   // workers that are running but have not read their input yet
 	Outdated   int           `json:"outdated,omitempty"`   // ready slots that a reload has yet to replace
-	CameUp     bool          `json:"came_up"`              // a slot has been in service at some time
+	CameUp     bool          `json:"came_up"`              // at least one slot has been in service
 	Down       bool          `json:"down,omitempty"`       // the command cannot run or keeps exiting, so messages are rejected
 
 	Failures       int       `json:"failures"`                    // how often the command could not run, or a worker failed
 	FailuresInARow int       `json:"failures_in_a_row,omitempty"` // failures of one worker since it last answered or stayed up
-	Error          string    `json:"error,omitempty"`             // the latest of these failures
+	Error          string    `json:"error,omitempty"`             // error of the latest failure counted in Failures
 	Retry          time.Time `json:"retry,omitzero"`              // when the next restart is due
 	AtStart        bool      `json:"at_start,omitempty"`          // Error occurred before any message was read, so it contains no message data
 }
@@ -42,11 +42,11 @@ type HandlerCounts struct {
 	Full        bool      `json:"full,omitempty"`        // the queue is full, and a sender's pushes are blocked
 	FrozenSince time.Time `json:"frozen_since,omitzero"` // the client is unresponsive, and gets no messages
 
-	// A handled message resets these.
+	// These fields are reset when a message is handled successfully.
 	FailedInARow int       `json:"failed_in_a_row,omitempty"` // excludes stored jobs that can never be handled
 	NotNowInARow int       `json:"not_now_in_a_row,omitempty"`
 	FailingSince time.Time `json:"failing_since,omitzero"` // time of the first message in the two counts above
-	FewJobs      bool      `json:"few_jobs,omitempty"`     // all of FailedInARow are attempts of one or two stored group jobs
+	FewJobs      bool      `json:"few_jobs,omitempty"`     // FailedInARow counts only attempts of one or two stored group jobs
 
 	LastFailure   string    `json:"last_failure,omitempty"` // error of the latest message that failed or was postponed
 	LastFailureAt time.Time `json:"last_failure_at,omitzero"`
@@ -58,7 +58,7 @@ type ReloadOptions struct {
 
 type Reload struct {
 	Time  time.Time `json:"time"`
-	Error string    `json:"error,omitempty"` // why all or a part of it did not take effect
+	Error string    `json:"error,omitempty"` // why the reload failed, completely or in part
 
 	// Numbers of handlers.
 	Added     int `json:"added"`
@@ -100,11 +100,11 @@ type EventHandler struct {
 type EventHandlerState struct {
 	Runs         int       `json:"runs"`                   // successful runs
 	RunningSince time.Time `json:"running_since,omitzero"` // zero between runs
-	Dropped      int       `json:"dropped,omitempty"`      // events that a snapshot of the member list replaced
+	Dropped      int       `json:"dropped,omitempty"`      // events that were replaced by a snapshot of the member list
 
 	// A successful run resets these.
 	FailedInARow int    `json:"failed_in_a_row,omitempty"`
-	Error        string `json:"error,omitempty"` // of the latest run
+	Error        string `json:"error,omitempty"` // error of the latest run
 
 	// FailingSince is when the current series of failed runs started. It is zero until the series has lasted long
 	// enough for "parley doctor" to report it.

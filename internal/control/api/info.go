@@ -29,10 +29,10 @@ type Info struct {
 	Limits    Limits            `json:"limits"`
 	Listeners int               `json:"listeners"`           // number attached with "listen"
 	Topics    []string          `json:"topics,omitempty"`    // patterns of the listeners, sorted
-	NotReady  bool              `json:"not_ready,omitempty"` // the agent fails the test of /readyz, ignoring its handlers
+	NotReady  bool              `json:"not_ready,omitempty"` // /readyz would fail, for a reason other than the handlers
 	Print     string            `json:"print,omitempty"`     // the value of --print
 	Handlers  []Handler         `json:"handlers,omitempty"`  // handlers in the configuration
-	Attached  []Handler         `json:"attached,omitempty"`  // the other listeners and subscribers that answer
+	Attached  []Handler         `json:"attached,omitempty"`  // listeners and subscribers that answer messages but are not in the configuration
 	Ports     []Port            `json:"ports,omitempty"`
 	Maps      []MapInfo         `json:"maps,omitempty"`
 	Reload    *Reload           `json:"reload,omitempty"` // the latest reload
@@ -52,14 +52,14 @@ type Info struct {
 	// NotReadyReason explains NotReady. Agents of earlier releases omit it.
 	NotReadyReason string `json:"not_ready_reason,omitempty"`
 
-	// Restricted means that the caller is only a member of the socket's group. The response then omits command lines,
-	// Seeds, Reload and EventHandlers.
+	// Restricted means that the caller has access only through the socket's Unix group. The response then omits command
+	// lines, Seeds, Reload and EventHandlers.
 	Restricted bool `json:"restricted,omitempty"`
 }
 
 // Leaf describes an agent that other nodes reach through its homes.
 type Leaf struct {
-	Homes  []string `json:"homes"`  // connected now; never nil
+	Homes  []string `json:"homes"`  // the homes that are currently connected; never nil
 	Reason string   `json:"reason"` // why the agent is a leaf, as readable text
 }
 
@@ -79,7 +79,7 @@ type Event struct {
 	Lost   int       `json:"lost,omitempty"` // lagged: how many events were missed
 }
 
-// MemberCounts are the members that an agent lists, itself included, by status.
+// MemberCounts counts an agent's members by status, including the agent itself.
 type MemberCounts struct {
 	Alive  int `json:"alive"`
 	Left   int `json:"left"`
@@ -92,9 +92,9 @@ type HTTPStats struct {
 	Connections        int    // open now
 	ConnectionsRefused uint64 // over the total or per-network limit
 	Requests           uint64 // including rejected ones
-	HostRefused        uint64 // a host name that is not the gateway's
-	OriginRefused      uint64 // a web page that is not allowed
-	Unauthorized       uint64 // no token or ticket, or a wrong one
+	HostRefused        uint64 // requests for a host name that is not the gateway's
+	OriginRefused      uint64 // requests from a disallowed web origin
+	Unauthorized       uint64 // requests without a valid token or ticket
 	TooLarge           uint64 // bodies over the limit
 	TooSlow            uint64 // bodies that did not arrive in time
 	Busy               uint64 // calls refused because a limit was reached

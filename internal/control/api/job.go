@@ -38,7 +38,7 @@ type Job struct {
 	State    string    `json:"state"`
 	Reason   string    `json:"reason,omitempty"` // with StateFailed: failed, expired, damaged or unknown
 	Why      string    `json:"why,omitempty"`    // the last error, why the job is waiting, or why it has no result
-	Topic    string    `json:"topic,omitempty"`  // unknown once a message without JobOptions is delivered
+	Topic    string    `json:"topic,omitempty"`  // empty after delivery, unless the job has JobOptions
 	Attempts int       `json:"attempts"`         // number of handler failures
 	At       time.Time `json:"at,omitzero"`      // when a delayed job becomes due
 	Ended    time.Time `json:"ended,omitzero"`

@@ -7,9 +7,9 @@ import (
 	"github.com/parley-mesh/parley/codec"
 )
 
-// SeqDrain is the seq of an Answer with which a listener asks for no further messages. The listener still receives
-// the messages that are already queued for it. With the verdict Declined, it instead stops immediately, after a
-// ListenerLagged event that counts those messages.
+// SeqDrain is the seq of an Answer that asks for no further messages. The listener still receives the messages that are
+// already queued for it. If the verdict is Declined, the listener instead stops immediately, and a ListenerLagged event
+// counts those messages.
 const SeqDrain = 0
 
 // MaxSlots is the maximum number of messages that one listener handles concurrently.
@@ -27,30 +27,30 @@ type ListenOptions struct {
 	Watch  bool     // the listener gets copies, which never count as handled
 	Groups []string // such as "@workers"; the node is a member while the listener is attached
 
-	// Timeout limits the time to answer a message; 0 means no limit. A listener that runs commands reports its
-	// timeout instead.
+	// Timeout limits the time to answer a message; 0 means no limit. A listener that runs commands sends its timeout in
+	// a ListenerReport instead.
 	Timeout time.Duration
 
-	// These fields let an answering listener in a session keep its stored jobs across a reconnect.
+	// These fields let a listener keep its stored jobs across a reconnect. They require Answer and a session.
 	Resume     string        // a secret that identifies the listener when it reconnects
 	Held       []string      // IDs of the jobs that the client still has; non-nil if it is reconnecting
 	ReturnTime time.Duration // how long jobs wait for a reconnect, unless the cause is ErrListenerCancelled
 
-	// Process is a comparable value that is equal for all listeners of one client process, which crash together. It
-	// is nil if unknown, and is never sent over the socket.
+	// Process identifies the client process, whose listeners all crash together. It is comparable, is nil if unknown,
+	// and is never sent over the socket.
 	Process any
 
-	// Sink, if set, may receive messages instead of the event sequence. It is never sent over the socket. With a
-	// Sink, a subscription without Answer and Groups is a streaming subscription, in which only messages with a Seq
-	// are answered.
+	// Sink, if set, may receive messages that would otherwise be yielded as events. It is never sent over the socket. A
+	// subscription that has a Sink, but neither Answer nor Groups, is a streaming subscription: only messages with a
+	// Seq are answered.
 	Sink Sink
 }
 
 // ErrListenerCancelled is the context's cause when a client cancels its listener.
 var ErrListenerCancelled = errors.New("the client canceled the listener")
 
-// ListenerEvent is one item in the stream that the hub produces for a listener or subscriber: a message, or a notice
-// such as a cancellation. The control socket sends it as a JSON line, and a session as a frame.
+// ListenerEvent is one item in the stream of a listener or subscriber: a message, or a notice such as a cancellation.
+// It is sent as a JSON line over HTTP, and as a frame in a session.
 type ListenerEvent struct {
 	Type       string   `json:"type"`              // attached, message, cancel, lagged, end
 	ListenerID string   `json:"session,omitempty"` // attached: identifies the listener in Answer
@@ -102,7 +102,7 @@ type Message struct {
 	WantsResult bool   `json:"wants_result,omitempty"` // the sender stores the reply
 }
 
-// ListenerReport is the state that a listener that runs commands reports to its agent after each change.
+// ListenerReport is the state of a listener that runs commands. The listener sends it to the agent after each change.
 type ListenerReport struct {
 	Slots int `json:"slots"` // current capacity, including the messages in progress
 	CommandState
