@@ -34,7 +34,7 @@ func (n *Node) knownMembers() []api.Member {
 		members[i].Away = away[m.Name] && m.Status == cluster.Failed
 		members[i].Route = display.RouteTo(n.Cluster.Router(), m.Name)
 		if members[i].Self && n.tracker().IsCutOff() {
-			members[i].Leaf, members[i].Homes = true, nil // this marks the list as partial
+			members[i].Leaf, members[i].Homes = true, nil // a leaf without homes tells clients that the list is partial
 		}
 	}
 	return members

@@ -31,7 +31,7 @@ var _ api.Sender = (*Node)(nil)
 // NodeConfig describes a node that only sends.
 type NodeConfig struct {
 	Cluster  cluster.Config
-	Insecure bool // allow other machines to reach it without an identity
+	Insecure bool // allow connections from other machines without an identity
 }
 
 // StartNode starts a node that only sends. Other nodes do not see it until it joins.

@@ -54,7 +54,6 @@ func (a *Agent) boxStats(stats map[string]any) {
 	}
 }
 
-// storeStats converts a store's Stats for JSON. It omits the fault descriptions that are empty.
 func storeStats(stats any) map[string]any {
 	fields := snake(stats).(map[string]any)
 	maps.DeleteFunc(fields, func(_ string, value any) bool { return value == "" })

@@ -11,7 +11,8 @@ import (
 	"github.com/parley-mesh/parley/outbox"
 )
 
-// diskOutbox is the sharedoutbox.Store of an outbox on this node's disk: the local one, or the shared one on its host.
+// diskOutbox implements sharedoutbox.Store for an outbox on this node's disk: the local outbox, or a shared one that
+// this node hosts.
 type diskOutbox struct {
 	agent *Agent
 	box   *outbox.Outbox

@@ -112,7 +112,6 @@ func explainBox(ctx context.Context, id string, err error) (code api.Code, why s
 	return code, why, next
 }
 
-// atPath returns " at PATH" if err is an *outbox.StoreError, and "" otherwise.
 func atPath(err error) string {
 	var store *outbox.StoreError
 	if errors.As(err, &store) {

@@ -17,7 +17,7 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// OutboxPut stores a message. A topic without a listener is stored with a warning, because its worker may be
+// OutboxPut stores a message. A topic without a listener usually causes only a warning, because the worker may be
 // restarting or not deployed yet.
 func (a *Agent) OutboxPut(ctx context.Context, to api.SendOptions, body []byte, extra wiring.PutOptions) (api.Stored, error) {
 	isGroup, store := codec.IsGroup(to.Node), a.localOutbox
@@ -38,7 +38,8 @@ func (a *Agent) OutboxPut(ctx context.Context, to api.SendOptions, body []byte, 
 	return a.describeStored(id, to, check.result(ctx)), nil
 }
 
-// repeatsLocalJob reports whether the key of a job was used in the local outbox, before the agent had a shared one.
+// repeatsLocalJob reports whether the job's idempotency key is known to the local outbox, from before the agent had a
+// shared outbox.
 func (a *Agent) repeatsLocalJob(to api.SendOptions, extra wiring.PutOptions) bool {
 	return a.parts.Outbox != nil && friend.Of(a.parts.Outbox).HasKey(to.Node, to.Topic, to.Key, extra)
 }
@@ -88,7 +89,6 @@ func describeWait(to api.SendOptions) string {
 	return fmt.Sprintf(": this message and later ones for %s wait until there is one", display.Word(to.Node))
 }
 
-// checkReceiver returns an error if a node or group cannot receive messages.
 func (a *Agent) checkReceiver(name string) error {
 	if !codec.IsGroup(name) {
 		_, err := a.Cluster.Lookup(name, unicast.ServiceRep)
@@ -101,8 +101,6 @@ func (a *Agent) checkReceiver(name string) error {
 	return err
 }
 
-// receiverStatus converts an error from checkReceiver to a status. For an unknown receiver, it also returns similar
-// names.
 func receiverStatus(err error) (status string, similar []string) {
 	var lookup *cluster.LookupError
 	switch {

@@ -8,11 +8,12 @@ import (
 )
 
 const (
-	// stallTimeout is how long a list or watch may wait for its client before it is charged memory. Its snapshot
-	// initially shares memory with the map, and diverges only as the map changes.
+	// stallTimeout is how long a list or watch may wait for a slow client before its snapshot counts toward
+	// maxStalledBytes. A snapshot initially shares memory with the map, and diverges only as the map changes.
 	stallTimeout = 5 * time.Second
 
-	// stallOverhead is the bytes charged for a watch's current value and, for a small map, its queue of keys.
+	// stallOverhead is added to each stalled client's charge. It covers the value being sent and a small map's queue of
+	// keys.
 	stallOverhead = 2 << 20
 
 	// maxStalledBytes limits the memory of all lists and watches that have waited longer than stallTimeout.

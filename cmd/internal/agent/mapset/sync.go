@@ -21,8 +21,8 @@ func (m *Map) AwaitSync(ctx context.Context) (api.MapState, error) {
 	return m.reported(state), err
 }
 
-// reported adjusts state for clients. A leaf without a home has nothing to wait for, but is reported as behind
-// because it may lack changes.
+// reported returns the state to show to clients. A leaf without a home is shown as behind, because it may have missed
+// changes even though it is not waiting for any.
 func (m *Map) reported(state api.MapState) api.MapState {
 	if state.Warning != "" || !wiring.LeafTrackerOf(m.set.node).IsCutOff() {
 		return state
@@ -30,12 +30,12 @@ func (m *Map) reported(state api.MapState) api.MapState {
 	return api.MapState{Sync: api.SyncBehind, Warning: "this node's copy of the map " + m.spec.Name + " may be out of date: this node is a leaf that cannot reach any home"}
 }
 
-// AwaitStart is like AwaitSync, but accepts a replica that is behind once the map has been open for the duration
-// held, or 75% of the timeout of ctx has passed. A node that cannot catch up, such as a reader without a writer, thus
-// stays usable.
+// AwaitStart is like AwaitSync, but waits only until the map has been open for the given duration, and for at most 75%
+// of ctx's timeout. A replica that is still behind is then not an error. This keeps the map usable on a node that
+// cannot catch up, such as a reader without a writer.
 //
-// It also accepts a conflict if the replica has keys or has been used, so that a misconfigured node elsewhere does
-// not stop local clients.
+// A conflict with another node's options is not an error either if the replica has keys or has been used. This keeps
+// one misconfigured node from stopping the clients of others.
 func (m *Map) AwaitStart(ctx context.Context, held time.Duration) (api.MapState, error) {
 	ctx, cancelShare := await.Share(ctx, 0.75)
 	defer cancelShare()
