@@ -97,7 +97,6 @@ func (o *Outbox) Retry(ctx context.Context, id ID) (ID, error) {
 	return o.retry(ctx, id, false)
 }
 
-// retry implements Retry. If uniqueID is set, any new ID is unique across nodes; see requireUniqueSeq.
 func (o *Outbox) retry(ctx context.Context, id ID, uniqueID bool) (ID, error) {
 	now := id
 	err := o.doOp(ctx, &op{extraSize: 1, apply: func(c *change) (err error) {
@@ -141,7 +140,8 @@ func (c *change) retryQueued(seqID ID) {
 	})
 }
 
-// requeueDeadLetter implements Retry for a dead letter. If it returns an error, nothing has changed.
+// requeueDeadLetter implements Retry for a dead letter. If uniqueID is set, any new ID is unique across nodes. After an
+// error, nothing has changed.
 func (c *change) requeueDeadLetter(m *located, uniqueID bool) (ID, error) {
 	o := c.o
 	r, err := m.decode()

@@ -41,7 +41,6 @@ func seqIDOf(tx kv.Tx, jobID ID) ID {
 	return jobID
 }
 
-// location is the part of the file in which a message is stored.
 type location uint8
 
 const (
@@ -92,8 +91,8 @@ func (c *change) verifyJobIndex() {
 	})
 }
 
-// messagesBySeq returns three iterators: one for the queued messages and one for each kind of dead letter. Each
-// yields sequence numbers with their job IDs in ascending order, starting at from.
+// messagesBySeq returns three iterators: over the moved dead letters, the dead letters that are still in their queues,
+// and the queued messages. Each yields sequence numbers with their job IDs in ascending order, starting at from.
 func messagesBySeq(tx kv.Tx, from ID) []iter.Seq2[ID, ID] {
 	waiting := func(yield func(seqID, jobID ID) bool) {
 		for name := range tx.Bucket(bucketQueues).Pairs([]byte(from.Node)) {

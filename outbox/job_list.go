@@ -29,7 +29,9 @@ type Entry struct {
 	When   time.Time     // when the message became a dead letter, or when the Job finished
 	Text   string        // the last error, or "behind ID: " followed by the error of the message that blocks this one
 
-	Attempts     int    // handler errors so far; without Result, At or Attempts, reported only while the message is queued
+	// Attempts is the number of handler errors so far. For a message without Options.Result, At or Attempts, it is
+	// reported only while the message is queued.
+	Attempts     int
 	MaybeHandled bool   // whether a handler may have run without reporting its outcome
 	Member       string // the group member to which the message is assigned, until that member responds
 
@@ -74,7 +76,6 @@ func (o *Outbox) delayedEntry(tx kv.Tx, s stored) Entry {
 	return e
 }
 
-// entry describes a record in a queue.
 func (o *Outbox) entry(tx kv.Tx, s stored) Entry {
 	r, err := s.decode()
 	id, e := s.ID, o.describe(s.jobID(), &r)
@@ -166,9 +167,9 @@ func (o *Outbox) describeAttempt(e *Entry, seqID ID, a assignment) {
 
 const listChunk = 256
 
-// List returns up to limit queued messages, delayed messages and dead letters, without their bodies. Entries
-// are sorted by receiver and sequence number, starting with the first ID that follows after. If node is not
-// empty, only that receiver's messages are listed.
+// List returns up to limit queued messages, delayed messages and dead letters, without their bodies. Entries are sorted
+// by receiver and sequence number, and only IDs greater than after are listed. If node is not empty, only that
+// receiver's messages are listed.
 //
 // Errors: ErrClosed, *StoreError.
 func (o *Outbox) List(node string, after ID, limit int) ([]Entry, error) {
@@ -253,7 +254,7 @@ func (id ID) successor() ID {
 	return ID{id.Node, id.Seq + 1}
 }
 
-// listed pairs a message's key in some part of the file with its job ID.
+// listed pairs the ID under which a message is stored with its job ID.
 type listed struct{ key, jobID ID }
 
 // firstListed merges sorted iterators of keys and job IDs, and returns the first listChunk entries. If node is not

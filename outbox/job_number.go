@@ -11,9 +11,9 @@ import (
 	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
-// A load balancer can send an ID to any node, where it must not match a different job. A unique number is therefore
-// the sum of the time, which separates the runs of one node, and a hash of the node's name, which separates the
-// nodes. Neither depends on stored state, so numbers stay unique after a restore or a rebuild. The ranges are:
+// IDs must be unique across nodes, because a load balancer may send a lookup to any node. A unique number is therefore
+// the sum of the current time and a hash of the node's name. Neither depends on stored state, so numbers stay unique
+// after a restore or a rebuild. The ranges are:
 //
 //	from 1               short sequence numbers of a new file, and the jumps of earlier releases
 //	from firstUniqueSeq  unique sequence numbers (18 digits)
@@ -23,8 +23,8 @@ const (
 	firstJobID     = protocol.FirstJobNumber
 )
 
-// nodeOffset returns a number below limit that depends only on the name of a node. The function must never change,
-// because the numbers of a restored file would then no longer exceed those that were issued after its backup.
+// nodeOffset returns a number below limit that depends only on the name of a node. The function must never change, or a
+// node that is restored from a backup could reissue numbers.
 func nodeOffset(name string, limit uint64) uint64 {
 	sum := sha256.Sum256([]byte(name))
 	return binary.BigEndian.Uint64(sum[:]) % limit
@@ -41,11 +41,11 @@ func clockIsSet(now time.Time) bool {
 	return earliestClock <= now.UnixMilli() && now.UnixMilli() < latestClock
 }
 
-// numberAfterJump returns the unique sequence number with which the named node continues, instead of next.
+// numberAfterJump returns the unique sequence number that the named node uses instead of next.
 //
-// The number includes the time in microseconds. It therefore exceeds the numbers of every earlier run, because an
-// outbox stores fewer than a million messages per second. If the clock is unset or behind the file, a random jump
-// makes a collision unlikely instead.
+// The number includes the time in microseconds. It therefore exceeds all numbers issued before a restart, because an
+// outbox stores fewer than a million messages per second. If the clock is unset or behind the stored numbers, a random
+// jump makes a collision unlikely instead.
 func numberAfterJump(name string, next uint64, now time.Time) uint64 {
 	base := firstUniqueSeq + nodeOffset(name, 7e17)
 	least := next + delivery.MinJump
@@ -88,8 +88,8 @@ func (o *Outbox) newJobID() uint64 {
 	return o.lastJobID
 }
 
-// saveLastJobID keeps the job IDs of a replicated outbox ascending, regardless of the clocks of its leaders.
-// It stores the latest one as the sequence of the meta bucket.
+// saveLastJobID stores the latest job ID as the sequence of the meta bucket. This keeps the job IDs of a replicated
+// outbox ascending, regardless of the clocks of its leaders.
 func (c *change) saveLastJobID() {
 	c.o.mu.Lock()
 	last := c.o.lastJobID

@@ -13,7 +13,7 @@ import (
 
 var (
 	bucketResults     = []byte("endings")  // idKey of a job ID → job result
-	bucketResultTimes = []byte("endtimes") // index of their timeKeys
+	bucketResultTimes = []byte("endtimes") // index of bucketResults by timeKey
 )
 
 // A jobResult records the outcome of a message that has left the outbox, including the handler's result if one was
@@ -36,7 +36,6 @@ func (e *jobResult) retriedAs() uint64 { return e.detail }
 // firstUnused returns the start of the range of unissued sequence numbers that a result with fateUnused represents.
 func (e *jobResult) firstUnused() uint64 { return e.detail }
 
-// dropReason returns why a message with fateDropped became a dead letter.
 func (e *jobResult) dropReason() Reason { return Reason(e.detail) }
 
 // fate is the reason why a message left the outbox. Its values are stored on disk.
@@ -139,8 +138,8 @@ func (c *change) delivered(s stored, failures uint32, output *codec.OutboxOutput
 	c.storeResult(id, e)
 }
 
-// dropped records that a dead letter was evicted by newer ones. A message with a job ID keeps its error in a job
-// result.
+// dropped records that a dead letter was evicted by newer ones. If the message has a separate job ID, its error is kept
+// in a jobResult.
 func (c *change) dropped(seqID ID, e *Entry) {
 	if e.ID == seqID {
 		c.loseTrace(seqID)
@@ -269,9 +268,9 @@ func inferJob(tx kv.Tx, id ID) (Job, error) {
 	return Job{Entry: Entry{ID: id, MaybeHandled: true}, State: JobDone}, nil
 }
 
-// traceSeq records whether a new sequence number was issued as an ID, which is not the case if the message has a job ID.
-// The sequence of the queue's bucket holds the start of the current range of unissued numbers, or 0. The next
-// plain message closes that range, and stores it as a jobResult with fateUnused.
+// traceSeq tracks the sequence numbers that are not issued as IDs, because their messages have separate job IDs. The
+// queue bucket's Sequence holds the start of the current range of such numbers, or 0. The next plain message closes
+// that range, which is then stored as a jobResult with fateUnused.
 func (c *change) traceSeq(queue kv.Bucket, seqID ID, isID bool) {
 	switch first := queue.Sequence(); {
 	case first == 0 && !isID:

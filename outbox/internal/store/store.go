@@ -31,8 +31,8 @@ type Store struct {
 	removeDir string // directory for Close to remove, or ""
 	condition
 
-	// Changing db requires both locks. mu is write-locked only when a change is certain, because a waiting writer
-	// would block a reader that already holds mu and locks it again.
+	// Changing db requires both reopening and mu. Write-lock mu only when a change is certain, because a waiting writer
+	// would deadlock a reader that read-locks mu recursively.
 	reopening sync.Mutex
 	mu        sync.RWMutex // read-locked by each transaction
 	db        *bbolt.DB    // nil after Close or a failed reopen
@@ -94,8 +94,8 @@ func (s *Store) Update(fn func(*bbolt.Tx) error) (committed bool, err error) {
 		return false, err
 	}
 	committed, err = s.write(fn)
-	// Repair a failed sync immediately, because the next process could not detect it. If this fails, the next Update
-	// retries and reports the error.
+	// Repair a failed sync immediately, because it cannot be detected after a restart. If the repair fails, the next
+	// Update retries and reports the error.
 	_ = s.MakeDurable()
 	return committed, err
 }
