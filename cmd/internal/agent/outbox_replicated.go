@@ -52,7 +52,7 @@ func (a *Agent) startReplica(servers []string) (err error) {
 	return host.Serve(a.replica)
 }
 
-// leadOutbox opens and serves the outbox for one term as the leader.
+// leadOutbox opens and serves the outbox while this agent is the Raft leader.
 func (a *Agent) leadOutbox(host *sharedoutbox.ReplicatedHost, journal wiring.Journal) (stop func(), err error) {
 	cfg := a.sharedOutboxConfig()
 	friend.Of(&cfg).Journal = journal

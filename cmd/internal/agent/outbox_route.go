@@ -72,7 +72,7 @@ func (a *Agent) outboxOf(text string, parse func(string) (outbox.ID, error)) (sh
 	return a.localOutbox, nil
 }
 
-// outboxesFor returns the outboxes that may have messages for a node or group, or for any receiver if it is empty.
+// outboxesFor returns the outboxes that may have messages for receiver, which is a node, a group, or "" for all.
 func (a *Agent) outboxesFor(receiver string) (stores []sharedoutbox.Store, err error) {
 	if a.localOutbox != nil {
 		stores = append(stores, a.localOutbox)

@@ -19,7 +19,7 @@ import (
 	"github.com/parley-mesh/parley/outbox"
 )
 
-// sharedEngine is the shared outbox on its single host or its leader.
+// sharedEngine is the shared outbox on the node that runs it: the single host or the Raft leader.
 type sharedEngine struct{ diskOutbox }
 
 // Put records this node as the origin of jobs from local clients, which have no peer certificate.
@@ -38,14 +38,14 @@ func (e sharedEngine) Put(ctx context.Context, m sharedoutbox.Message, body []by
 	return e.diskOutbox.Put(ctx, m, body, extra)
 }
 
-// hostedOutbox is the shared outbox on a single host.
 type hostedOutbox struct {
 	sharedEngine
 	host  *sharedoutbox.Host
 	polls replica.SingleHost
 }
 
-// Put refuses to start a second outbox on a server that was rebuilt with an outdated --outbox-at.
+// Put rejects the job if the outbox is empty and other nodes list this one as a server of a replicated outbox. The
+// agent was then rebuilt with an outdated --outbox-at, and would start a second outbox.
 func (h *hostedOutbox) Put(ctx context.Context, m sharedoutbox.Message, body []byte, extra wiring.PutOptions) (string, error) {
 	if h.polls.IsClaimed() && isEmpty(h.box) {
 		reason := fmt.Sprintf("the job was not stored (%s): %s runs as a single host, but is listed as a server of a replicated outbox",
@@ -55,7 +55,6 @@ func (h *hostedOutbox) Put(ctx context.Context, m sharedoutbox.Message, body []b
 	return h.sharedEngine.Put(ctx, m, body, extra)
 }
 
-// isEmpty reports whether a shared outbox has no jobs in any state, and no idempotency keys.
 func isEmpty(box *outbox.Outbox) bool {
 	s := box.Stats()
 	return s.Pending+s.Delayed+s.Dead+s.Results+s.Keys == 0
@@ -71,7 +70,7 @@ func (a *Agent) openOutboxes() (err error) {
 		return nil
 	}
 	if a.parts.Outbox != nil {
-		friend.Of(a.parts.Outbox).OnGroupPut = nil // only repeats of earlier group jobs reach the local outbox
+		friend.Of(a.parts.Outbox).OnGroupPut = nil // no warning is needed, because new group jobs go to the shared outbox
 	}
 	if isListed {
 		a.advertiseOutbox()

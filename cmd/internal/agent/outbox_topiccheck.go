@@ -13,7 +13,7 @@ import (
 )
 
 // A topic check asks the members of a group whether any of them listens to a topic. Its only purpose is a warning, so
-// it runs in the background, and a job is stored without waiting for it.
+// it runs in the background while the job is being stored.
 const (
 	maxTopicChecks    = 64 // limit on concurrent checks; further jobs get no warning
 	maxCheckedMembers = 16 // larger groups are not checked
@@ -28,7 +28,7 @@ const (
 
 type groupTopic struct{ group, topic string }
 
-// topicChecks runs and caches topic checks. Only query must be set.
+// topicChecks runs and caches topic checks. It is ready to use once query is set.
 type topicChecks struct {
 	query func(groupTopic) *hub.NoListenerError
 

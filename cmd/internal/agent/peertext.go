@@ -30,8 +30,8 @@ func peerNamesTopic(text string) bool {
 	return strings.HasPrefix(text, wiretext.NoListenerForTopic) || strings.Contains(text, wiretext.DidYouMean)
 }
 
-// peerCountsOtherMembers reports whether a node refused a key change because too few of the members that it knows
-// agree.
+// peerCountsOtherMembers reports whether a node refused a key change because too few of the nodes in its own member
+// list agree.
 func peerCountsOtherMembers(text string) bool { return strings.Contains(text, wiretext.OtherNodes) }
 
 // peerRejectsBroadcasts reports whether a "no listener" rejection means that the node has not called broadcast.Open.

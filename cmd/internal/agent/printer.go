@@ -22,7 +22,7 @@ type printer struct {
 
 type line struct {
 	msg api.Message
-	err chan error // buffered
+	err chan error
 }
 
 func newPrinter(write func(api.Message) error, log *slog.Logger) *printer {
@@ -49,7 +49,6 @@ func (p *printer) run() {
 	}
 }
 
-// print returns nil once m has been written.
 func (p *printer) print(ctx context.Context, m api.Message) error {
 	l := line{msg: m, err: make(chan error, 1)}
 	select {

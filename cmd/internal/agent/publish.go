@@ -57,7 +57,7 @@ func (n *Node) receiptOf(ctx context.Context, to api.SendOptions, r pubsub.Recei
 		return p, droppedWhileStopping(p, err)
 	}
 	if r.Nodes+r.Groups == 0 {
-		// The topic itself may be in the list, if its subscriber is denied or has just subscribed.
+		// Suggest nothing if the topic itself has a subscriber, which is then denied or has only just subscribed.
 		if near := hub.NearTopics(topic, n.parts.Topics.Patterns()); len(near) > 0 && !slices.Contains(near, topic) {
 			p.Similar = near[0]
 		}
@@ -65,7 +65,7 @@ func (n *Node) receiptOf(ctx context.Context, to api.SendOptions, r pubsub.Recei
 	return p, nil
 }
 
-// droppedWhileStopping returns the fault for an unacknowledged publish that was dropped because the agent is shutting
+// droppedWhileStopping returns the fault for a publish without Acked that was dropped because the agent is shutting
 // down.
 func droppedWhileStopping(p api.Published, err error) *api.Fault {
 	reachedNone := len(p.Failed) == p.Nodes+p.Groups

@@ -16,7 +16,7 @@ type readyFile struct {
 
 	mu      sync.Mutex
 	written bool
-	content string // the text that was written
+	content string
 	removed bool
 }
 

@@ -49,7 +49,7 @@ func (a *Agent) Reload(ctx context.Context, opts api.ReloadOptions) (api.Reload,
 // the handler states report those.
 func (a *Agent) lastReload() *api.Reload { return a.reloaded.Load() }
 
-// reload applies the files, and returns the handlers that it has started or replaced.
+// reload does the work of Reload without waiting. started lists the handlers that are not in service yet.
 func (a *Agent) reload(ctx context.Context, opts api.ReloadOptions) (result api.Reload, started []*handler) {
 	a.reloading.Lock()
 	defer a.reloading.Unlock()
@@ -63,7 +63,7 @@ func (a *Agent) reload(ctx context.Context, opts api.ReloadOptions) (result api.
 		if err == nil {
 			return nil
 		}
-		// The error may quote a file, and it is sent to systemd and included in status reports for other nodes.
+		// Redact the error, which may quote a file, because it goes to systemd and into status reports for other nodes.
 		result.Error = redact.Invitations(strings.ReplaceAll(err.Error(), "\n", "; "))
 		return errors.New(result.Error)
 	})
@@ -158,7 +158,8 @@ func (a *Agent) reloadFileLocked(ctx context.Context, opts api.ReloadOptions) (a
 	return result, started, nil
 }
 
-// applyFallibleLocked applies all settings that can fail, or none. It removes no map, since that could not be undone.
+// applyFallibleLocked applies the settings that can fail: either all of them or none. It leaves the removal of old maps
+// to the caller, because that cannot be undone.
 func (a *Agent) applyFallibleLocked(s Settings) error {
 	before := a.maps.Specs()
 	err := a.maps.Add(s.Maps)
