@@ -32,7 +32,7 @@ type Info struct {
 	NotReady  bool              `json:"not_ready,omitempty"` // /readyz would fail, for a reason other than the handlers
 	Print     string            `json:"print,omitempty"`     // the value of --print
 	Handlers  []Handler         `json:"handlers,omitempty"`  // handlers in the configuration
-	Attached  []Handler         `json:"attached,omitempty"`  // listeners and subscribers that answer messages but are not in the configuration
+	Attached  []Handler         `json:"attached,omitempty"`  // other listeners and subscribers that answer messages
 	Ports     []Port            `json:"ports,omitempty"`
 	Maps      []MapInfo         `json:"maps,omitempty"`
 	Reload    *Reload           `json:"reload,omitempty"` // the latest reload

@@ -35,6 +35,6 @@ type MapInfo struct {
 type MapEntry struct {
 	Key   string
 	Value json.RawMessage // nil if the key has no value
-	Error *Fault          // set instead of a value that no frame can carry
-	Ready bool            // this entry is the marker
+	Error *Fault          // set instead of Value if the value cannot be sent in a frame
+	Ready bool            // marks the end of a watch's initial keys
 }

@@ -40,7 +40,6 @@ func (m Message) JSON() MessageJSON {
 	return h
 }
 
-// head returns the JSON form of m without its body.
 func (m Message) head() MessageJSON {
 	return MessageJSON{
 		Time: m.Time, Kind: m.Kind, ID: m.ID, From: m.From, Proven: m.Proven, Plain: m.Plain, Remote: m.Remote, Group: m.Group,
@@ -52,8 +51,8 @@ func (m Message) head() MessageJSON {
 // no padding between chunks.
 const jsonChunk = 24 << 10
 
-// WriteJSON writes the encoding of m.JSON(). It encodes the body in chunks, so that a slow reader does not hold a
-// copy of a body that all listeners share.
+// WriteJSON writes the encoding of m.JSON(). It encodes the body in chunks, so that a slow reader does not keep an
+// encoded copy of the whole body in memory.
 func (m Message) WriteJSON(w io.Writer) error {
 	start, err := json.Marshal(m.head())
 	if err != nil {

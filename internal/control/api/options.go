@@ -46,15 +46,14 @@ type Option struct {
 	local  []string               // additional kinds for which only commands accept it
 	field  func(*SendOptions) any // returns a *bool, *string, *int or *time.Duration
 
-	// An empty or zero value counts as an omitted option, except as these fields specify. The differences between
-	// the syntaxes are released behavior, which docs/reference/delivery.md lists.
+	// An empty or zero value normally counts as an omitted option. These fields define the exceptions for each Syntax.
+	// They must stay compatible with earlier releases; see docs/reference/delivery.md.
 	rejectEmpty Syntax        // where an empty value is an error
 	rejectZero  Syntax        // where a zero number or duration is an error
 	zeroMeans   time.Duration // replaces a zero duration that is not rejected
 	emptyAdvice string        // completes the error for an empty flag
 }
 
-// Kinds of messages that have options in common.
 var (
 	acknowledged = []string{KindSend, KindRequest}
 	direct       = []string{KindSend, KindRequest, KindPush}
@@ -79,8 +78,8 @@ var (
 	optionIdempotent = Option{Name: "idempotent", public: acknowledged, local: []string{KindOutbox}, field: func(t *SendOptions) any { return &t.Idempotent }}
 )
 
-// Options with rules for empty and zero values. An unset variable in a script must not silently change who receives
-// a message, or when.
+// These options have rules for empty and zero values, so that an unset variable in a script cannot silently change who
+// receives a message, or when.
 var (
 	OptionTTL = Option{
 		Name: "ttl", public: remembered, field: func(t *SendOptions) any { return &t.TTL },
@@ -112,9 +111,8 @@ var (
 	}
 )
 
-// options lists the options of SendOptions. The client, the control socket, the gateway and sessions all read this
-// list, and SendOptions.CheckOptions decides which can be combined. An agent rejects unknown options, but agents up
-// to release 0.3 ignore them at their control socket.
+// options lists the options of SendOptions, for use by all entry points. SendOptions.CheckOptions decides which can be
+// combined. An agent rejects unknown options, but agents up to release 0.3 ignore them at their control socket.
 var options = []Option{
 	OptionWait, OptionTTL, OptionKey, OptionOwner, OptionReliable, OptionAlive, OptionForce, OptionAcked, optionIdempotent, optionOnce,
 	OptionResult, OptionDelay, OptionAt, OptionAttempts,
@@ -208,8 +206,8 @@ func (o Option) parseQuery(q url.Values, t *SendOptions) error {
 	return o.Accept(t, InQuery)
 }
 
-// ParseParam stores a parameter in into, a *string, *bool, *int or *time.Duration. An absent or
-// empty parameter changes nothing. Numbers and durations must not be negative.
+// ParseParam parses the named parameter and stores it through into, which must be a *string, *bool, *int or
+// *time.Duration. An absent or empty parameter changes nothing. Numbers and durations must not be negative.
 func ParseParam(q url.Values, name string, into any) (err error) {
 	text := q.Get(name)
 	if text == "" {

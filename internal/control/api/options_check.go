@@ -43,9 +43,9 @@ func (o Option) HeaderError() error {
 	return fmt.Errorf("the header %s must have a single nonempty value, such as a UUID", o.Header)
 }
 
-// Accept applies the option's rules for empty and zero values to the parsed value in t, which it may replace.
-// An entry point calls it for each option that the caller specified, because t alone cannot distinguish such a
-// value from an omitted option. The error starts with the option's name.
+// Accept applies the option's rules for empty and zero values to its parsed value in t, and may replace that value.
+// Call it for each option that the user specified, because t alone cannot distinguish an explicit zero from an omitted
+// option. The error starts with the option's name.
 func (o Option) Accept(t *SendOptions, in Syntax) error {
 	rejectsZero := o.rejectZero&in != 0
 	switch v := o.field(t).(type) {
@@ -81,10 +81,9 @@ func CheckBroadcastGroup(group string, in Syntax) error {
 	return fmt.Errorf("invalid %s: %w", ParamTo, err)
 }
 
-// CheckOptions returns a fault if the options in t conflict with each other or do not apply to op. Every entry point
-// uses it.
+// CheckOptions returns a fault if the options in t conflict with each other or do not apply to op.
 //
-// op is a message kind, or another call to one receiver, such as "ping", which accepts the same options as a send.
+// op is a message kind, or the name of another call, such as "ping". Other calls accept the same options as a send.
 func (t *SendOptions) CheckOptions(op string) error {
 	if !t.HasOptions() {
 		return nil

@@ -11,7 +11,7 @@ import (
 type JobOptions struct {
 	KeepResult bool          // keep the handler's reply
 	Delay      time.Duration // start after this delay
-	At         string        // or start at this time; see humantime.ParseTime. Older releases accept only RFC 3339
+	At         string        // start time for humantime.ParseTime; older releases accept only RFC 3339
 	Attempts   int           // failures after which the job becomes a dead letter; 0 uses the agent's setting
 }
 
@@ -21,8 +21,7 @@ const (
 	MaxAttempts = 1_000_000
 )
 
-// noDelay represents a Delay that was explicitly set to 0, so that a program that computes its delay always gets a
-// job.
+// noDelay replaces an explicit Delay of 0, so that the message still counts as a job.
 const noDelay = time.Nanosecond
 
 var errAttempts = fmt.Errorf("attempts must be from 1 to %d", MaxAttempts)
@@ -41,8 +40,8 @@ func (o JobOptions) Start() time.Time {
 	return time.Now().Add(o.Delay)
 }
 
-// parseAt parses At, or returns the zero time if it is empty. It assumes no time zone, because the caller's may
-// differ from this process's.
+// parseAt parses At, or returns the zero time if At is empty. There is no default time zone, because the caller's zone
+// may differ from this process's.
 func (o JobOptions) parseAt() (time.Time, error) {
 	if o.At == "" {
 		return time.Time{}, nil

@@ -49,14 +49,14 @@ type OutboxInfo struct {
 // Stored is the result of a Delivery of KindOutbox.
 type Stored struct {
 	ID       string   `json:"id"`                // such as "node2/17"
-	Receiver string   `json:"receiver"`          // alive, left, failed, unknown, or starting: alive without a mailbox
+	Receiver string   `json:"receiver"`          // alive, left, failed, unknown or starting (alive, but without a mailbox)
 	Similar  []string `json:"similar,omitempty"` // for an unknown receiver: names that may have been meant
 	Warning  string   `json:"warning,omitempty"` // why the message may have to wait a long time
 
 	PlainWarning string `json:"-"` // Warning without its suggestion, if it has one
 }
 
-// MissesGroup reports whether the message was stored for an unknown node that has the name of a group.
+// MissesGroup reports whether node is unknown but the group "@"+node exists, which suggests a forgotten "@".
 func (s Stored) MissesGroup(node string) bool { return slices.Contains(s.Similar, "@"+node) }
 
 // Values of Stored.Receiver, in addition to the statuses of a Member.

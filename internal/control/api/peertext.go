@@ -10,8 +10,8 @@ import (
 	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 )
 
-// This file recovers structured fields from the text that another process has sent, when its JSON is decoded. Package
-// wiretext pins the phrases.
+// This file recovers structured fields from the message text of other processes during JSON decoding. Package wiretext
+// defines the phrases.
 
 // UnmarshalJSON decodes a fault, and fills in the fields that an older agent sends only as text.
 func (f *Fault) UnmarshalJSON(data []byte) error {
@@ -49,7 +49,7 @@ func (f *Fault) parseStatement() {
 	}
 }
 
-// parseCause sets Cause to the statement without the description of the call and its outcome, if it has one.
+// parseCause derives Cause from the message text, by removing the description of the call and its outcome.
 func (f *Fault) parseCause() {
 	if _, cause, ok := strings.Cut(f.opening(), fmt.Sprintf(wiretext.Failed, "", f.Outcome)); ok {
 		f.Cause = cause
@@ -81,12 +81,12 @@ func reportsDenial(code Code, text string) bool {
 	return false
 }
 
-// deniedAttempt matches a rejection, which follows a member's name or words such as "its handler failed 3 times". It
-// does not match the error of a handler that quotes a denial of its own call.
+// deniedAttempt matches a policy denial in Job.Why. The denial must follow the first colon, as in "MEMBER: DENIAL", so
+// that a handler error that merely quotes a denial does not match.
 var deniedAttempt = regexp.MustCompile(`^[^:]*: ` + wiretext.Forbidden)
 
-// isDenied reports whether the policy has made the job a dead letter, or withholds its result. An outbox stores only
-// the text of a receiver's rejection.
+// isDenied reports whether the policy has made the job a dead letter, or withholds its result. It must parse Why,
+// because an outbox stores only the text of a rejection.
 func (j Job) isDenied() bool {
 	return j.State == StateFailed && deniedAttempt.MatchString(j.Why) ||
 		j.State == StateDone && strings.HasPrefix(j.Why, wiretext.ResultForbidden)

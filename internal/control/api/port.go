@@ -7,8 +7,8 @@ const (
 	// PathConnect responds with 101 and UpgradePort once the agent has connected to a node's port.
 	PathConnect = "/v1/connect"
 
-	// PathExpose streams a PortCall for each incoming connection to a port that a command exposes. The command
-	// responds at PathExpose/ID, with ParamReason if it cannot dial its program, and otherwise with UpgradePort.
+	// PathExpose streams a PortCall for each incoming connection to a port that a command exposes. The command answers
+	// at PathExpose/ID: it upgrades to UpgradePort, or sends ParamReason if it cannot connect to the exposed program.
 	PathExpose = "/v1/expose"
 
 	// UpgradePort is the protocol of tunnel.Lend. As with PathDial, it starts after the caller has sent one byte.
@@ -24,7 +24,7 @@ type PortTarget struct {
 	Wait       bool          // wait for the node, the port and its program
 }
 
-// PortCall asks a command for a connection to its program.
+// PortCall asks the command that exposes a port to connect to the program behind it.
 type PortCall struct {
 	ID string `json:"id,omitempty"` // empty in the first call, which announces that the port is offered
 }

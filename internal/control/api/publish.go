@@ -28,7 +28,8 @@ type Published struct {
 // HasNoSubscribers reports whether the topic has no subscriber, not even one that is down or denied.
 func (p Published) HasNoSubscribers() bool { return p.Nodes+p.Groups+len(p.Down)+len(p.Denied) == 0 }
 
-// Hint returns a suffix for a message that suggests Listener or Similar. It is empty if the topic has subscribers.
+// Hint returns a suggestion to append to an error message, based on Listener or Similar. It is empty if the topic has
+// subscribers.
 func (p Published) Hint() string { return nextStep(p.suggestion(), "") }
 
 func (p Published) suggestion() string {
@@ -51,8 +52,8 @@ func ListenerAdvice(node, topic string) string {
 		display.Word(node), display.Word(topic), display.Argument(topic, "TOPIC"), display.Argument(node, "NODE"))
 }
 
-// OutcomeOf is like Outcome, but takes the result into account. An acknowledged publish succeeds if the topic has no
-// subscribers, and is then only queued.
+// OutcomeOf is like Outcome, but takes the result into account. An acknowledged publish that no subscriber handled is
+// reported as queued.
 func (d Delivery) OutcomeOf(r Result) string {
 	if d.Kind == KindPublish && len(r.Published.Handled) == 0 {
 		return OutcomeQueued
@@ -60,7 +61,6 @@ func (d Delivery) OutcomeOf(r Result) string {
 	return d.Outcome()
 }
 
-// check returns a fault if the receipt reports a failure.
 func (p Published) check(o SendOptions) error {
 	var f *Fault
 	switch {

@@ -34,11 +34,11 @@ type Query struct {
 	Body        []byte
 
 	Timeout  time.Duration // for each node, and for finding the audience
-	Parallel int           // 0 means fanout.DefaultParallel, without a fanout.Watcher
+	Parallel int           // concurrent requests; 0 means fanout.DefaultParallel and no fanout.Watcher
 	FailFast bool          // start no further request after a failure
 
-	// OnWatch, if not nil, is called with protocol.QueryRunning when the query starts to wait for a node whose outcome is
-	// unknown, and with the final state if that node finishes. Calls may be concurrent.
+	// OnWatch, if not nil, reports on nodes whose outcome is unknown. It is called with protocol.QueryRunning when the
+	// query starts to wait for such a node, and with the final state if the node finishes. Calls may be concurrent.
 	OnWatch func(node, state string)
 }
 
@@ -70,8 +70,8 @@ type Audience struct {
 
 func (a Audience) Size() int { return len(a.Nodes) + len(a.Unreached) }
 
-// IncludingDown returns a copy of a in which the members that are down are among Nodes, for a query that waits for
-// each node. They come first, so that a rolling restart does not start while a member is missing.
+// IncludingDown returns a copy of a with the members that are down moved from Unreached to Nodes, for a query that
+// waits for each node. They come first, so that a rolling restart does not start while a member is missing.
 func (a Audience) IncludingDown() Audience {
 	unreached := Missed(a.Unreached, true)
 	var down []string
@@ -88,7 +88,7 @@ func (a Audience) IncludingDown() Audience {
 // Reply is the result of a query at one node.
 type Reply struct {
 	Node  string
-	Body  []byte        // nil if there is a Fault, which may have an Output
+	Body  []byte        // nil on failure, when any output is in Fault.Output
 	Fault *Fault        // nil if the node has replied
 	Took  time.Duration // 0 if no request was made
 }
