@@ -22,8 +22,8 @@ type answer struct {
 
 func (a *answer) isComplete() bool { return a.Verdict == codec.OutboxTaken && a.Last >= a.last }
 
-// attemptsNever is a bit in state.attempts, which records that the handler returned ErrNever. An older release that
-// reads the file sees it as exhausted attempts.
+// attemptsNever is a bit in state.attempts that records that the handler returned ErrNever. An older release reads it
+// as a count above the attempt limit.
 const attemptsNever = 1 << 31
 
 // errInvalidReply means that a receiver's reply is inconsistent with the batch.
@@ -100,11 +100,9 @@ func outputOf(reply *codec.OutboxReply, seq uint64) *codec.OutboxOutput {
 	return &reply.Outputs[i]
 }
 
-// whySkippedEarlier is the explanation for a message that the receiver was told to skip, if the file does not show
-// why.
+// whySkippedEarlier is the dead-letter text for a skipped message if the file does not show why it was skipped.
 const whySkippedEarlier = "an earlier run abandoned or removed it, probably before this outbox was restored from a backup"
 
-// deadLetterSkipped dead-letters a skipped message with the reason for the skip.
 func (c *change) deadLetterSkipped(s stored, st *state, peerLimit int64) {
 	if c.o.wasLost(s.ID) {
 		c.markPossiblyHandled(s.ID)
@@ -141,8 +139,8 @@ func (c *change) fellBehind(q *queue, st *state, reply *codec.OutboxReply) error
 		}
 		return fmt.Errorf("%w: it has seen up to %d, but was told to skip later messages", errInvalidReply, reply.Last)
 	}
-	// state.inbox is updated only when a batch is accepted. Otherwise, after a restart, a new inbox would be mistaken
-	// for one that has lost messages.
+	// The same inbox ID means that the receiver has lost messages. Keep state.inbox until a batch is accepted, or after
+	// a restart a new inbox would look like the same one.
 	lost := st.inbox == reply.Inbox
 	c.then(func() { q.rewound, q.peerLostState, q.rewindTo = true, lost, reply.Last })
 	if missing := delivery.MessagesIn(st.acked-reply.Last, 1); lost {

@@ -32,9 +32,9 @@ type messageEnd struct {
 	size int
 }
 
-// nextBudget returns the size limit of the next batch, given that the receiver processed b up to message last. An
-// inbox replies after a time slice and discards the rest of a batch. A partial reply therefore shrinks the budget to
-// a little more than was processed, and a complete reply doubles it.
+// nextBudget returns the size limit of the next batch, given that the receiver processed b up to sequence number last.
+// An inbox that runs out of time discards the rest of a batch. The budget therefore shrinks to a little more than was
+// processed after a partial reply, and grows after a complete one.
 func (b *batch) nextBudget(budget int, last uint64) int {
 	used := 0
 	for _, end := range b.ends {
@@ -122,9 +122,8 @@ func (o *Outbox) newBuilder(q *queue, spec batchSpec) (b *builder, isOnline bool
 	}
 	b.unanswered = q.unanswered
 
-	// The first batch for an instance is a small probe, because a batch over the receiver's limit would break the
-	// connection, and the limit is only known from a reply. A probe may be empty, so it also serves to ask for the
-	// watermark.
+	// The first batch for an instance is a small probe, whose reply reports the receiver's size limit. A batch over
+	// that limit would break the connection. A probe also serves to ask for the watermark, because it may be empty.
 	b.probe = q.peerLimit == 0 || q.limitOf != b.at || st.awaitsWatermark
 	b.limit = codec.OutboxOverhead + min(o.cfg.MaxMessage, batchBytes)
 	if b.probe {
@@ -162,7 +161,7 @@ func (o *Outbox) newBuilder(q *queue, spec batchSpec) (b *builder, isOnline bool
 
 // add appends the item for a record, and reports whether the batch can take another.
 func (b *builder) add(tx kv.Tx, s stored, now instant, configuredAttempts int64) bool {
-	skips := 2 * (&codec.OutboxItem{Skip: 1}).Size() // a record adds at most two skips, in addition to a message that fits
+	skips := 2 * (&codec.OutboxItem{Skip: 1}).Size() // besides its message, a record adds at most two skips
 	if s.Seq > b.state.offered || len(b.wire.Items) >= codec.MaxOutboxItems-2 || b.size+skips > b.limit {
 		return false
 	}
@@ -227,9 +226,9 @@ func (b *builder) skip(n uint64, reason codec.SkipReason) {
 	b.size += it.Size()
 }
 
-// tooLarge reports whether a batch with only this item would exceed limit. That happens if the Sender's limit has
-// been lowered since Put, or the receiver's limit is lower. The receiver is told to skip such a message, and its
-// reply shows whether it had already handled it.
+// tooLarge reports whether a batch with only this item would exceed limit. That happens if the Sender's limit has been
+// lowered since Put, or the receiver's limit is lower. Such a message is sent as a skip, and the reply shows whether
+// the receiver had already handled it.
 func tooLarge(it *codec.OutboxItem, limit int64) bool {
 	return int64(codec.OutboxBatchSize+it.Size()) > limit
 }

@@ -13,7 +13,7 @@ import (
 )
 
 // A carrier is the transport over which a flight sends batches to one receiver. It returns the replies in order.
-// *unicast.Pipeline implements and documents it, and plainCarrier adapts any other Sender.
+// *unicast.Pipeline implements and documents the methods, and plainCarrier adapts any other Sender.
 type carrier interface {
 	Protocol() int
 	HasRoom() bool
@@ -35,7 +35,7 @@ func (o *Outbox) openCarrier(q *queue) (carrier, error) {
 	return p, nil
 }
 
-// timeFor returns the timeout for a small request to which node may take up to d to respond.
+// timeFor returns the timeout for a small request that node may take up to d to answer.
 func (o *Outbox) timeFor(node string, d time.Duration) time.Duration {
 	if o.mail == nil {
 		return d

@@ -50,7 +50,7 @@ func (o *Outbox) deliver(q *queue) {
 			backoff = &notNow
 			o.warnIfStalled(q, &stalled, why)
 		case advanced || reply.probe || collected:
-			continue // the backoff is reset only by progress, since the next batch may go unanswered again
+			continue // send again now, but keep the backoff, because the next batch may go unanswered
 		default: // a reply without progress, for example when a stream restarts
 			why = ""
 		}
@@ -112,8 +112,8 @@ func (o *Outbox) stateOf(q *queue) state {
 	return q.state
 }
 
-// offer records that the receiver may have seen all queued messages. It must be committed before they are sent. A
-// message above state.offered is certainly unhandled, so it can expire immediately.
+// offer records that the receiver may have seen all queued messages. Call it before sending them, because a message
+// above state.offered is assumed to be unhandled and can expire immediately.
 func (o *Outbox) offer(q *queue) error {
 	if st := o.stateOf(q); st.offered+1 >= st.next || st.awaitsWatermark {
 		return nil
@@ -152,7 +152,8 @@ func (o *Outbox) awaitHandler(q *queue) (ran bool) {
 		if err != nil || answer.Seq == 0 {
 			return ran
 		}
-		if !asked.Cancel && answer.Seq != asked.Seq && ran { // another message has started; return, so that fast replies cannot cause a busy loop
+		// Another message has started. Return, so that fast replies cannot cause a busy loop.
+		if !asked.Cancel && answer.Seq != asked.Seq && ran {
 			return ran
 		}
 		ran = true
@@ -188,12 +189,12 @@ func (o *Outbox) removed(id ID) (gone bool) {
 	return gone
 }
 
-// whereRunning returns the node on which a handler may be running for s, or "" if there is none, and the request that
-// cancels that handler.
+// whereRunning returns the node on which a handler may be running for s, and the request that cancels that handler.
+// node is "" if there is none.
 func (o *Outbox) whereRunning(tx kv.Tx, s stored) (node string, cancel codec.OutboxRun) {
 	cancel = codec.OutboxRun{Seq: s.Seq, Cancel: true}
 	if codec.IsGroup(s.Node) {
-		return "", cancel // see cancelJob
+		return "", cancel // cancelJob handles group messages
 	}
 	var oldest uint64
 	for first := range records(tx, s.Node, nil) {

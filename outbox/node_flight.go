@@ -18,8 +18,8 @@ const (
 	// default size.
 	maxFlightBytes = 7 << 20
 
-	// leadTime is how much work may be queued at the receiver. It is well below delivery.FreshTime, after which the
-	// receiver discards a batch.
+	// leadTime limits the messages queued at the receiver to those that it can handle in this time. It is well below
+	// delivery.FreshTime, after which the receiver discards a batch.
 	leadTime = delivery.FreshTime / 4
 )
 
@@ -35,7 +35,7 @@ type linkState struct {
 
 	budget   int // size limit of the next batch, or of all batches in flight when pipelining; 0 means no limit
 	withheld int // subtracted from maxFlightBytes after the receiver has run out of space
-	timeouts int // see plainCarrier
+	timeouts int // how often plainCarrier has doubled its timeout
 
 	roundTrip     time.Duration
 	roundTripRead time.Time
@@ -127,7 +127,7 @@ func (o *Outbox) countUnanswered(err error) {
 
 func (f *flight) firstBatch(collect bool) (*batch, error) {
 	spec := f.spec()
-	// An older receiver would consider a failure reported after replying to an empty batch.
+	// Do not send an empty batch to an older receiver, which would mark a pending failure as reported.
 	spec.empty = collect && f.q.carrier.Protocol() >= protocol.LevelLinks
 	for {
 		freed := f.memory.freed.Next()
@@ -209,8 +209,8 @@ func (f *flight) run(first *batch) (last answer, err error) {
 
 // sendAhead pipelines one more batch, if there are messages and the window allows it.
 func (f *flight) sendAhead() (sent bool, err error) {
-	// Each reply repeats all results that its batch does not acknowledge, so a batch that requests results is the
-	// last of its flight.
+	// Send nothing after a batch that requests results, because each reply repeats all the results that its batch does
+	// not acknowledge.
 	if !f.streamed || f.latest.results || !f.canSendMore() {
 		return false, nil
 	}
@@ -242,13 +242,13 @@ func (f *flight) send(b *batch) error {
 	return f.noteFailure(b, f.q.carrier.Send(f.delivering, b.body))
 }
 
-// noteFailure counts err, which may be nil, and returns it.
 func (f *flight) noteFailure(b *batch, err error) error {
 	if err == nil {
 		return nil
 	}
 	if limit, ok := errors.AsType[*codec.LimitError](err); ok && limit.Size == len(b.body) {
-		f.ownLimit.Store(int64(limit.Limit)) // applies to the next batch; the size check excludes errors about an oversized reply
+		// Use the lower limit for the next batch. The size comparison excludes errors about an oversized reply.
+		f.ownLimit.Store(int64(limit.Limit))
 	}
 	f.countUnanswered(err)
 	return err
@@ -327,7 +327,6 @@ func (f *flight) startRecording() error {
 	return nil
 }
 
-// endRecording waits for the commit in progress.
 func (f *flight) endRecording() error {
 	p := f.recording
 	f.recording = nil

@@ -44,11 +44,11 @@ func (c *change) noteUnfinished(id ID, reply *codec.OutboxReply) (hasFailed bool
 	return false
 }
 
-// unanswered tracks the messages that were in flight when a receiver crashed. The receiver's next instance has no
+// unanswered tracks the messages that were in flight when a receiver crashed, because the restarted receiver has no
 // record of them.
 type unanswered struct {
 	instance uint64 // the receiver's current instance
-	last     uint64 // the last message that this instance has not acknowledged, or 0
+	last     uint64 // the last message sent to this instance without a reply, or 0
 	lostUpTo uint64 // the last message that an earlier instance never acknowledged, or 0
 	crashes  uint32 // number of instances that left messages up to lostUpTo unacknowledged
 }
@@ -78,8 +78,8 @@ func (u *unanswered) lostStarts(seq uint64) uint32 {
 
 func (f *flight) noteUnanswered(err error) {
 	failure, ok := errors.AsType[*unicast.Error](err)
-	// ErrBusy does not prove that the batch was not delivered, because a receiver also returns it while its handler
-	// runs.
+	// ErrBusy does not prove that the batch was not delivered: a receiver also returns it while it is still handling a
+	// message from the batch.
 	wasNotSent := ok && failure.Outcome == unicast.NotDelivered && !errors.Is(err, unicast.ErrBusy) && len(f.batches) == 1
 	if err == nil || wasNotSent {
 		return

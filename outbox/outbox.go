@@ -82,7 +82,7 @@ type Outbox struct {
 	ownLimit atomic.Int64 // the largest batch in bytes that sender is known to accept
 	drains   atomic.Int32 // new messages are rejected while this is positive
 
-	lastAttempt atomic.Uint64 // see nextAttempt
+	lastAttempt atomic.Uint64 // ID of a shared outbox's latest attempt
 
 	delivering   context.Context // cancelled by StopDelivery or Close
 	stopDelivery context.CancelFunc
@@ -102,7 +102,7 @@ type Outbox struct {
 	queues  map[string]*queue
 	tracked map[string]func()         // see trackLocked
 	online  map[string]codec.Endpoint // live nodes that run a Messenger
-	acks    map[string][][16]byte     // by member; see addAcks
+	acks    map[string][][16]byte     // by member, the receipts that it may discard
 	totals
 	unqueued unqueuedCounts
 	shares   shares
