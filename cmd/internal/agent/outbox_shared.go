@@ -70,7 +70,8 @@ func (a *Agent) openOutboxes() (err error) {
 		return nil
 	}
 	if a.parts.Outbox != nil {
-		friend.Of(a.parts.Outbox).OnGroupPut = nil // no warning is needed, because new group jobs go to the shared outbox
+		// Disable the warning about group jobs in the local outbox, which now gets only repeats of earlier ones.
+		friend.Of(a.parts.Outbox).OnGroupPut = nil
 	}
 	if isListed {
 		a.advertiseOutbox()

@@ -19,8 +19,8 @@ const (
 	unconfirmedWarningInterval = time.Hour   // minimum interval between warnings while some members still accept this node
 )
 
-// isRevoked reports whether a peer has rejected this node as revoked and no member responds to it. A leaf's neighbors
-// do not count: if they were revoked too, they have no home to learn of the revocation from.
+// isRevoked reports whether a peer has rejected this node as revoked and no member responds to it. Other leaves do not
+// count as members here, because leaves that were revoked together still accept each other.
 func isRevoked(s cluster.Stats, isLeaf bool) bool {
 	return (s.Alive <= 1 || isLeaf && s.Leaves.Homes == 0) && peerReportsRevoked(s)
 }
@@ -71,8 +71,9 @@ func (a *Agent) watchRevoked() {
 	}
 }
 
-// awaitRevokedCheck waits until changed is closed, which also happens on a rejection, and revokedInterval has passed
-// since checked. The first check does not wait. It returns false if the agent is shutting down.
+// awaitRevokedCheck waits until the next check is due: changed is closed, and revokedInterval has passed since checked.
+// A rejection by a peer also closes changed. The first check does not wait. The result is false if the agent is
+// shutting down.
 func (a *Agent) awaitRevokedCheck(changed <-chan struct{}, checked time.Time) bool {
 	if !checked.IsZero() {
 		select {

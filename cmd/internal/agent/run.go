@@ -94,7 +94,6 @@ func (a *Agent) nameConflict(err error) error {
 	return api.NewFault(api.CodeNameConflict, "", fmt.Sprintf("the agent %s stopped: %v%s", a.Cluster.Name(), err, how), err)
 }
 
-// grace returns the shutdown timeout, whose default depends on whether handlers are running.
 func (a *Agent) grace() time.Duration {
 	if a.handlers.anyRunning() {
 		return cmp.Or(a.cfg.Grace, handlersGrace)
@@ -113,10 +112,10 @@ func (a *Agent) stop() {
 	grace := a.grace()
 	ctx, cancel := context.WithTimeout(context.Background(), grace)
 	defer cancel()
-	// This agent still holds the control socket, so the ready file cannot belong to a successor.
+	// Remove the ready file while this agent still holds the control socket, so that it cannot belong to a successor.
 	a.systemd.report(stateStopping)
 	a.readyFile.remove()
-	a.eventHandlers.drain() // before leaving, so that no run sees the member list of a node that has left
+	a.eventHandlers.drain() // before leaving, so that no event handler sees the member list after the leave
 	a.stopSharedDelivery()
 	a.cancel()
 	a.watchers.Wait()
@@ -125,7 +124,7 @@ func (a *Agent) stop() {
 	a.hub.Drain()
 	a.err = errors.Join(a.Cluster.Err(), a.shutDownNode(ctx, grace), a.lostAtListeners(), a.awaitReaders(ctx, grace))
 	a.hub.Close()
-	_ = a.parts.Close() // waits until the data directory is free, which Shutdown does only within ctx
+	_ = a.parts.Close() // waits until the data directory is released, even if ctx has expired
 	a.err = errors.Join(a.err, a.closeSharedOutbox())
 	a.logBacklog()
 	close(a.left)
@@ -144,8 +143,8 @@ func (a *Agent) stop() {
 	a.printer.close()
 }
 
-// awaitStop waits until done is closed. Truncating a store's file during a transaction can block calls to that store
-// forever, so once limit has passed, awaitStop returns an error if disabledStore reports a disabled store.
+// awaitStop waits until done is closed. Once limit has passed, it gives up with an error if disabledStore reports a
+// cause. A store whose file was truncated during a transaction can block the shutdown forever.
 func awaitStop(done <-chan struct{}, limit time.Duration, disabledStore func() string) error {
 	for wait := limit; ; wait = time.Second {
 		select {

@@ -19,7 +19,7 @@ import (
 // api.CodeForbidden.
 type Rights struct {
 	level  level
-	scopes []Scope // used only at the level restricted
+	scopes []Scope // used only if level is restricted
 }
 
 type level int
@@ -61,8 +61,8 @@ func (r Rights) CheckProgram(what string) error {
 	return nil
 }
 
-// Check requires the right to perform kind on name. If name is a pattern, a single pattern of one scope must cover
-// everything that it matches.
+// Check requires the right to perform an operation of the given kind on name. If name is a pattern, one pattern of one
+// scope must cover everything that name matches.
 func (r Rights) Check(kind, name string) error {
 	if kind == api.KindRequest && name == protocol.TopicQuery { // every caller that may run a query needs this topic
 		kind, name = kindMembers, all

@@ -16,8 +16,8 @@ import (
 const (
 	kindSubscribe = "subscribe"
 	kindEnter     = "enter"
-	kindWrite     = "write"  // a map
-	kindRead      = "read"   // a map
+	kindWrite     = "write"  // write to a map
+	kindRead      = "read"   // read a map
 	kindListen    = "listen" // includes kindWatch
 	kindWatch     = "watch"
 	kindMembers   = "members"
@@ -27,7 +27,7 @@ const all = "*"
 
 var (
 	// starKinds is the expansion of the kind *. As in a policy, it excludes the kinds that consume messages meant for
-	// others. It also excludes maps, because the names in such a scope were written as topics.
+	// others. It also excludes the map kinds, because the names in such a scope are meant as topics.
 	starKinds = []string{api.KindPush, api.KindSend, api.KindRequest, api.KindBroadcast, api.KindOutbox, api.KindPublish, kindSubscribe}
 	mapKinds  = []string{kindRead, kindWrite}
 	kinds     = slices.Concat(starKinds, []string{kindListen, kindWatch, kindEnter, kindMembers}, mapKinds)
@@ -98,8 +98,8 @@ func (s Scope) checkName(word string) error {
 	return nil
 }
 
-// allows treats a star in name as a literal byte. Only a star in the scope matches it, so the scope also covers every
-// topic that name matches.
+// allows reports whether s permits kind on name. If name is a pattern, its stars are matched only by stars in the
+// scope, so a match means that the scope covers all of name's topics.
 func (s Scope) allows(kind, name string) bool {
 	hasKind := slices.Contains(s.kinds, kind) || kind == kindWatch && slices.Contains(s.kinds, kindListen)
 	return hasKind && slices.ContainsFunc(s.names, func(pattern string) bool { return policysyntax.Match(pattern, name) })

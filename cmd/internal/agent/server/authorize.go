@@ -21,10 +21,9 @@ func (c *apiCall) name() string { return c.r.Method + " " + c.r.URL.EscapedPath(
 
 func isOwner(c *apiCall) error { return c.rights.CheckOwner(c.name()) }
 
-// isProgram admits the members of the socket's group.
+// isProgram admits callers with unscoped rights, such as members of the socket's group.
 func isProgram(c *apiCall) error { return c.rights.CheckProgram(c.name()) }
 
-// anyCaller is for a route that any authenticated caller may use.
 func anyCaller(*apiCall) error { return nil }
 
 // byJob is for a route whose required rights depend on the job. jobFor checks them.

@@ -22,8 +22,8 @@ import (
 
 // Backend is the agent behind the control socket and the gateway.
 //
-// An agent serves calls as soon as it starts, but knows no other node until it has joined. Until then, its member
-// list cannot show that a node does not exist or that a message has no receivers.
+// An agent serves calls as soon as it starts, but knows no other node until it has joined. Until then, a node or group
+// that is missing from its member list may still exist.
 type Backend interface {
 	api.Agent
 
@@ -74,8 +74,8 @@ type Backend interface {
 	CheckJoined() error
 }
 
-// awaitJoin delays a call that needs the member list until the agent has joined, for up to 75% of the timeout of ctx.
-// After that it fails, unless the call is to a single named receiver, which may be the agent's own node.
+// awaitJoin delays a call that needs the member list until the agent has joined, for up to 75% of ctx's timeout. After
+// that it fails, unless toOne is set: a call to one named receiver may be meant for the agent's own node.
 func (b *base) awaitJoin(ctx context.Context, toOne bool) error {
 	ctx, cancel := await.Share(ctx, 0.75)
 	defer cancel()
@@ -85,8 +85,8 @@ func (b *base) awaitJoin(ctx context.Context, toOne bool) error {
 	return nil
 }
 
-// deniesReceiver reports whether err claims that a node or group does not exist, or that a node from before a restart
-// has failed. An agent cannot know that before it has joined.
+// deniesReceiver reports whether err says that a node or group is unknown or has failed. Such an error is unreliable
+// before the agent has joined.
 func deniesReceiver(err error) bool {
 	f, ok := errors.AsType[*api.Fault](err)
 	return ok && (f.Code == api.CodeUnknownNode || f.Code == api.CodeEmptyGroup || errors.Is(err, cluster.ErrFailed) || errors.Is(err, wiring.ErrPartialView))

@@ -47,7 +47,6 @@ func newBase(h http.Handler, a Backend, log *slog.Logger, lim limits, headerByte
 	}
 }
 
-// accept serves l until l or the server is closed.
 func (b *base) accept(l net.Listener) {
 	b.serving.Go(func() {
 		if err := b.http.Serve(l); !errors.Is(err, http.ErrServerClosed) && !errors.Is(err, net.ErrClosed) {

@@ -14,12 +14,12 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
-// smallBody is the size up to which a body or response on the control socket is not charged, because the connection
-// itself costs more.
+// smallBody is the size up to which a body or response on the control socket is exempt from memory limits, because the
+// connection itself uses more memory.
 const smallBody = 16 << 10
 
-// storeCopies is the factor by which the body of a stored message is charged. The outbox copies it into a record and
-// into pages, and rewrites adjacent records too.
+// storeCopies is how many times its size a stored message's body counts toward the memory limit. The outbox copies the
+// body into a record and into pages, and rewrites adjacent records too.
 const storeCopies = 8
 
 // readMessage reads the body of a message into c.body, within the server's budget. The caller must call c.dropBody,
@@ -39,7 +39,7 @@ func (c *apiCall) readMessage() error {
 func (c *apiCall) readLocalMessage() error {
 	size := c.r.ContentLength
 	var body io.Reader = c.r.Body
-	if size < 0 { // only reading shows whether the body is small
+	if size < 0 { // unknown length: read enough to find out whether the body is small
 		start, err := io.ReadAll(io.LimitReader(body, smallBody+1))
 		if err != nil || len(start) <= smallBody {
 			c.body = start

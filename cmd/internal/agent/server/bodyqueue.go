@@ -9,9 +9,9 @@ import (
 // bodyQueue bounds the memory of large message bodies at the control socket. A call that does not fit waits before
 // its body is read.
 //
-// As in package budget, a destination may hold no more than is still free, so a frozen destination takes at most half
-// of the limit. The first body of each flow is checked against twice the limit. It can therefore overtake slow
-// destinations, and a call made by a handler can overtake the requests that are waiting for that handler.
+// A destination may hold no more memory than remains free, so a frozen destination takes at most half of the limit. A
+// flow that holds no memory is checked against twice the limit. Its first call can therefore overtake slow
+// destinations, and a handler's own call can overtake the requests that are waiting for that handler.
 type bodyQueue struct {
 	limit int
 

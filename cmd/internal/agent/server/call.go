@@ -24,7 +24,7 @@ const (
 type apiCall struct {
 	*base
 	gateway *HTTPServer  // nil at the control socket
-	surplus *surplusConn // nil unless file descriptors are short at the control socket
+	surplus *surplusConn // the connection, if it was accepted while file descriptors were short; otherwise nil
 	w       http.ResponseWriter
 	r       *http.Request
 
@@ -33,10 +33,10 @@ type apiCall struct {
 	params url.Values // from path, query and headers
 	args
 	body        []byte // the message body
-	releaseBody func() // see dropBody
-	status      int    // HTTP status of a successful response
+	releaseBody func()
+	status      int // HTTP status of a successful response
 
-	ticketUse *ticketUse // if a ticket has authenticated the call
+	ticketUse *ticketUse // nil unless the caller authenticated with a ticket
 	resumable bool       // the client may have received that ticket's resume key
 }
 
@@ -109,7 +109,7 @@ func (c *apiCall) respond(status int, v any) error {
 	if c.gateway == nil && len(body) > smallBody {
 		if c.unread.take(len(body)) {
 			defer c.unread.give(len(body))
-		} else { // the reply is already in memory, so a frozen client must lose it
+		} else { // the budget is exhausted, so do not let a frozen client keep the response in memory
 			c.hurryReader()
 		}
 	}
@@ -123,16 +123,16 @@ func (c *apiCall) respond(status int, v any) error {
 
 func (c *apiCall) flush() error { return http.NewResponseController(c.w).Flush() }
 
-// extendWriteDeadline restarts the write timeout of a gateway client. The control socket has no such timeout, because
-// a command may be suspended at its terminal; but see hurryReader.
+// extendWriteDeadline restarts the write timeout of a gateway client. The control socket normally has no such timeout,
+// because a command may be suspended at its terminal.
 func (c *apiCall) extendWriteDeadline() {
 	if c.gateway != nil {
 		_ = http.NewResponseController(c.w).SetWriteDeadline(time.Now().Add(c.limits.write))
 	}
 }
 
-// hurryReader closes the connection of a local client unless it reads the response promptly. It applies while unread
-// responses exceed their budget.
+// hurryReader sets a short write deadline for a local client. It is used while unread responses exceed their memory
+// budget.
 func (c *apiCall) hurryReader() {
 	_ = http.NewResponseController(c.w).SetWriteDeadline(time.Now().Add(c.limits.unreadTime))
 }
@@ -140,7 +140,7 @@ func (c *apiCall) hurryReader() {
 // streamLines writes each value of seq as a line of JSON, until seq ends or the client is gone.
 func streamLines[T any](c *apiCall, seq iter.Seq2[T, error]) (any, error) {
 	c.w.Header().Set("Content-Type", typeStream)
-	_ = c.flush() // writing the first line detects a disconnected client
+	_ = c.flush() // a disconnected client is detected by the first write below
 	enc := json.NewEncoder(c.w)
 	for v, err := range seq {
 		var line any = v

@@ -42,7 +42,8 @@ func (l *connLimiter) Accept() (net.Conn, error) {
 	}
 }
 
-// take assigns a slot to a connection from the network from, or returns nil if none is free.
+// take assigns a slot to tcp, or returns nil if none is free. from is the client's network, which gets a fair share of
+// the slots.
 func (l *connLimiter) take(tcp *net.TCPConn, from netip.Prefix) *conn {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -81,7 +82,6 @@ func (l *connLimiter) closeAll() {
 	}
 }
 
-// conn releases its slot when it is closed.
 type conn struct {
 	*net.TCPConn
 	from netip.Prefix

@@ -58,7 +58,7 @@ type localCaller struct {
 	surplus *surplusConn
 }
 
-// withCaller describes a connection that socket.Socket.Guard has admitted.
+// withCaller adds the localCaller of conn to ctx. socket.Socket.Guard has already admitted conn.
 func withCaller(ctx context.Context, conn net.Conn) context.Context {
 	caller := localCaller{rights: rights.Program}
 	if socket.IsOwner(conn) {
@@ -68,7 +68,8 @@ func withCaller(ctx context.Context, conn net.Conn) context.Context {
 	return context.WithValue(ctx, callerKey{}, caller)
 }
 
-// keepSocket restores the socket until Close. A logout or a cleaner of /tmp may remove it.
+// keepSocket recreates the socket whenever it is removed, for example by a logout or a cleaner of /tmp. It runs until
+// Close.
 func (s *Server) keepSocket() {
 	failing := false
 	for s.sleep(s.limits.restore, nil) { // give a process that is removing the directory tree time to finish
@@ -95,7 +96,6 @@ func (s *Server) keepSocket() {
 // a watch misses, such as a mount.
 const watchedIntervalFactor = 60
 
-// sleep waits for d or for wake. It returns false if the server is closing.
 func (s *Server) sleep(d time.Duration, wake <-chan struct{}) bool {
 	select {
 	case <-time.After(d):
