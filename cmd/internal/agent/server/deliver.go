@@ -53,8 +53,7 @@ func (c *apiCall) deliverBody(ctx context.Context) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	// The control socket returns every receipt as a success, because the commands of all releases call Check
-	// themselves.
+	// Only the gateway turns a failed receipt into an error. Clients of the control socket call Check themselves.
 	if c.gateway != nil {
 		if err := d.Check(r); err != nil {
 			return nil, err
@@ -66,7 +65,6 @@ func (c *apiCall) deliverBody(ctx context.Context) (any, error) {
 	return responseTo(d, r, time.Since(start)), nil
 }
 
-// responseTo returns the part of r that belongs to the kind of d.
 func responseTo(d api.Delivery, r api.Result, took time.Duration) any {
 	switch d.Kind {
 	case api.KindSend, api.KindPush:

@@ -41,7 +41,7 @@ type feedClient struct {
 	released chan struct{}
 }
 
-// A feedEvent covers the messages after the previous event, up to and including the number through.
+// A feedEvent is an entry of a feed's history. through is the number of the last message that it accounts for.
 type feedEvent struct {
 	through int
 	name    string
@@ -55,7 +55,8 @@ type feeds struct {
 	all map[string]*feed
 }
 
-// follow streams the messages of a pattern. It responds once all publishers know of the subscription.
+// follow streams the messages of a topic pattern as server-sent events. It responds once all publishers know of the
+// subscription.
 func (c *apiCall) follow(ctx context.Context) (any, error) {
 	if err := pubsub.CheckPattern(c.to.Topic); err != nil {
 		return nil, usage("the %v", err)
@@ -144,7 +145,6 @@ func (x *feeds) release(f *feed) {
 	f.idle = time.Now()
 }
 
-// expire closes f if it has had no client for the duration after.
 func (x *feeds) expire(f *feed, after time.Duration) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
@@ -154,7 +154,8 @@ func (x *feeds) expire(f *feed, after time.Duration) {
 	}
 }
 
-// run does all the writing for f, until records is closed.
+// run writes the subscription's events to the current client until records is closed. No other goroutine writes to the
+// client.
 func (f *feed) run(ctx context.Context, g *HTTPServer, records <-chan api.ListenerEvent) {
 	defer f.end(g)
 	tick := time.NewTicker(g.limits.alive)
@@ -213,7 +214,7 @@ func (f *feed) end(g *HTTPServer) {
 	close(f.done)
 }
 
-// attach replaces the client, and writes what the new one has not seen.
+// attach makes c the feed's client, and replays the events that c has not seen.
 func (f *feed) attach(c *feedClient) {
 	f.detach()
 	f.client = c

@@ -43,7 +43,7 @@ type HTTPListener struct {
 	tcp     *net.TCPListener
 	keyring keyring
 	clients int
-	socket  *socket.Socket // keeps the token file; nil with a configured token
+	socket  *socket.Socket // maintains the generated token's file; nil if tokens are configured
 	hosts   []string
 	origins []string
 }
@@ -184,7 +184,7 @@ func (g *HTTPServer) writeFault(c *apiCall, err error) {
 	if status == http.StatusTooManyRequests || status == http.StatusServiceUnavailable {
 		h.Set("Retry-After", "1")
 	}
-	// An unauthenticated client keeps no connection, and the rest of a rejected body is not read.
+	// Close the connection to an unauthorized client, or to avoid reading the rest of a rejected body.
 	if f.Code == api.CodeUnauthorized || f.Code == api.CodeForbidden || c.r.ContentLength != 0 && (isRejection(err) || f.Code == api.CodeTooLarge) {
 		h.Set("Connection", "close")
 	}

@@ -102,15 +102,15 @@ func (g *HTTPServer) checkOrigin(w http.ResponseWriter, r *http.Request) error {
 		h.Set("Vary", "Origin")
 		return nil
 	} else if len(origins) == 1 && (site == "same-origin" || site == "" && sameOrigin(origins[0], r.Host)) {
-		return nil // Sec-Fetch-Site is valid even behind a proxy that rewrites Host
+		return nil // same origin; Sec-Fetch-Site proves it even if a proxy has rewritten Host
 	}
 	g.stats.originRefused.Add(1)
 	return reject(api.CodeForbidden,
 		"web pages from %.100q may not use this gateway; allow the origin with --http-origin", r.Header.Get("Origin"))
 }
 
-// sameOrigin reports whether origin is the gateway's own. Many websocket libraries send it.
-// Both schemes count, because a proxy may have terminated TLS.
+// sameOrigin reports whether origin is the gateway's own, which many websocket libraries send by default. It accepts
+// both http and https, because a proxy may have terminated TLS.
 func sameOrigin(origin, host string) bool {
 	origin = canonicalOrigin(origin)
 	return origin == canonicalOrigin("http://"+host) || origin == canonicalOrigin("https://"+host)

@@ -18,7 +18,6 @@ func withJSON[In, Out any](method func(Backend, context.Context, In) (Out, error
 	return withJSONUpTo(api.MaxJSON, method)
 }
 
-// withJSONUpTo is withJSON for a body of up to limit bytes.
 func withJSONUpTo[In, Out any](limit int64, method func(Backend, context.Context, In) (Out, error)) func(*apiCall, context.Context) (any, error) {
 	return func(c *apiCall, ctx context.Context) (any, error) {
 		var in In
@@ -63,7 +62,7 @@ func (c *apiCall) leave(ctx context.Context) (any, error) {
 	return c.agent.OutboxContents(), nil
 }
 
-// drain ties the drain to the connection, so the agent accepts jobs again even if the client is killed.
+// drain stops draining when the connection closes, so the agent accepts jobs again even if the client is killed.
 func (c *apiCall) drain(ctx context.Context) (any, error) {
 	return streamLines(c, c.agent.Drain(ctx, c.timeout))
 }
@@ -91,15 +90,15 @@ func (c *apiCall) lookup(ctx context.Context) (any, error) {
 	return c.agent.Lookup(ctx, c.to.Node, c.params.Get(api.ParamService))
 }
 
-// offer ties the offer to the connection, so it is withdrawn even when the client is killed.
+// offer withdraws the service when the connection closes, even if the client is killed.
 func (c *apiCall) offer(ctx context.Context) (any, error) {
 	o := api.Offer{Session: c.params.Get(api.ParamSession), Service: c.params.Get(api.ParamService), Endpoint: c.params.Get(api.ParamEndpoint)}
 	o.Shared = c.params.Has(api.ParamShared)
 	return streamLines(c, c.agent.Offer(ctx, o))
 }
 
-// outboxList is like streamLines, but buffers its output, because a list can have millions of entries and never waits
-// for more.
+// outboxList streams JSON lines like streamLines, but does not flush after each one, because a list can have millions
+// of entries.
 func (c *apiCall) outboxList(ctx context.Context) (any, error) {
 	c.w.Header().Set("Content-Type", typeStream)
 	out := bufio.NewWriterSize(c.w, 32<<10)

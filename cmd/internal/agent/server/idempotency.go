@@ -34,7 +34,8 @@ func (b *base) deliverKeyed(caller context.Context, d api.Delivery) (api.Result,
 	case <-done:
 	case <-caller.Done():
 		// Return early only on a cancellation. After a timeout, the delivery's own error is more informative. If the
-		// budget is exhausted, keep the call open, so that its limits still apply.
+		// budget for abandoned messages is exhausted, wait too, so that the delivery still counts toward the caller's
+		// limits.
 		if errors.Is(caller.Err(), context.Canceled) && b.ctx.Err() == nil && b.abandoned.take(cost) {
 			abandoned <- true
 			return api.Result{}, abandonedFault(d, caller.Err())

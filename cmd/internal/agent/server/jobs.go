@@ -62,14 +62,15 @@ func (c *apiCall) jobResult(ctx context.Context) (any, error) {
 	return nil, c.respond(c.status, job.Result)
 }
 
-// respondThrottled waits until few other large results are being written, and then rereads and writes this one. The
-// wait does not count against the call's timeout, because the job has finished and each write has a short deadline.
+// respondThrottled writes a large job result when the budget for unread responses is exhausted. It waits for one of
+// maxResultWrites slots, and then rereads the result. The wait does not count against the call's timeout, because each
+// write has a short deadline.
 func (c *apiCall) respondThrottled(id string) error {
 	select {
 	case c.resultSlots <- struct{}{}:
 		defer func() { <-c.resultSlots }()
 	case <-c.r.Context().Done():
-		return api.Stopping("", nil) // or the client has disconnected, and nobody reads this error
+		return api.Stopping("", nil) // the agent is stopping, or the client has disconnected
 	}
 	ctx, cancel := context.WithTimeout(c.r.Context(), max(c.timeout, defaultCallTimeout))
 	defer cancel()

@@ -22,7 +22,7 @@ type keyring struct {
 
 type heldToken struct {
 	grant
-	invalidate context.CancelFunc // cancels validity
+	invalidate context.CancelFunc
 }
 
 func (k *keyring) find(token string) (_ grant, ok bool) {

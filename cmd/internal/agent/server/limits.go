@@ -28,12 +28,12 @@ type limits struct {
 	history   int           // bytes of event history, per feed
 
 	inFlight  int // concurrent calls per session
-	window    int // bytes of those calls' bodies
+	window    int // bytes of the bodies of a session's concurrent calls
 	abandoned int // bytes of keyed messages whose callers have disconnected
 	waits     int // concurrent waits for jobs; each has a goroutine and takes about 18 KiB
 
 	unread     int           // bytes of large responses that local clients may read without a timeout
-	unreadTime time.Duration // timeout for reading a response beyond unread
+	unreadTime time.Duration // write timeout for large responses once the unread budget is exhausted
 
 	drain      time.Duration // time for calls in progress when a server closes
 	closeGrace time.Duration // time for canceled calls to write their error
@@ -57,8 +57,9 @@ const DefaultClients = 4096
 // callConns is the number of connections that one address can use for calls, in addition to streams.
 const callConns = 64
 
-// withClients scales the limits of a gateway to n streams. All streams may come from one proxy, and one address gets
-// only half of the connections. All clients may also request a ticket at the same time, for example after a restart.
+// withClients scales the limits of a gateway to n streams. It allows twice as many connections, because all streams may
+// come from one proxy, and one address gets only half of them. It allows n tickets, because all clients may request one
+// at once after a restart.
 func (l limits) withClients(n int) limits {
 	l.streams, l.conns, l.tickets = n, max(l.conns, 2*(n+callConns)), max(l.tickets, n)
 	return l
@@ -95,7 +96,6 @@ func (b *budget) take(n int) bool {
 	return true
 }
 
-// has reports whether take would succeed now.
 func (b *budget) has(n int) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -142,7 +142,6 @@ func (b *chargedBody) release() { bodyBudget{b.g}.Release(b.read) }
 
 var errBodiesFull = errors.New("the gateway has too many messages in progress; try again in a moment")
 
-// bodyBudget is the gateway's memory for bodies.
 type bodyBudget struct{ g *HTTPServer }
 
 func (b bodyBudget) Take(size int) error {
