@@ -17,15 +17,15 @@ type Receipt struct {
 	Written  []string           `json:"written,omitempty"` // nodes without a mailbox, which do not acknowledge
 	Failed   map[string]Failure `json:"failed,omitempty"`  // by node name
 
-	// Unreached holds the known members that a reliable broadcast was not sent to, by name. Missed determines which
-	// of them count as failures. One key may be a target instead of a name; see IsTarget.
+	// Unreached holds the known members that a reliable broadcast was not sent to, by name. Missed determines which of
+	// them count as failures. One key may be a group or "*" instead of a name; see IsTarget.
 	Unreached map[string]Failure `json:"unreached,omitempty"`
 }
 
 type Failure struct {
 	Error   string `json:"error"`            // the reason, as readable text
 	Outcome string `json:"outcome"`          // NotDelivered, Unknown or HandlerFailed
-	Code    Code   `json:"code,omitempty"`   // the code with which a send to this node alone would have failed
+	Code    Code   `json:"code,omitempty"`   // the code that a direct send to this node would have failed with
 	Denied  bool   `json:"denied,omitempty"` // the policy does not allow the message
 
 	PlainError string `json:"-"` // Error without the receiver's suggestion, if it has one
@@ -47,8 +47,8 @@ func Missed(unreached map[string]Failure, alive bool) map[string]Failure {
 	return missed
 }
 
-// IsTarget reports whether a key of an Unreached map is a group, or "*" for all nodes, rather than the name of a node.
-// Such an entry reports that the target may have other nodes, which could not be looked up. Its code is CodeNoReply.
+// IsTarget reports whether a key of an Unreached map is a group or "*" (all nodes), rather than a node name. Such an
+// entry, whose code is CodeNoReply, means that some of the addressed nodes may not have been found.
 func IsTarget(key string) bool { return key == "*" || codec.IsGroup(key) }
 
 // CountNodes returns the number of entries in an Unreached map that are nodes rather than targets.
@@ -61,8 +61,8 @@ func CountNodes(unreached map[string]Failure) (count int) {
 	return count
 }
 
-// PartialView returns the fault of an operation, such as "broadcast", if unreached has an entry for its target.
-// Otherwise it returns nil. failed and known count the nodes that were found.
+// PartialView returns a fault if op, such as "broadcast", may have missed nodes that could not be looked up (see
+// IsTarget), and otherwise nil. known is the number of nodes that were found, and failed is how many of those failed.
 func PartialView(op string, unreached map[string]Failure, failed, known int) *Fault {
 	for key := range unreached {
 		if IsTarget(key) {
@@ -117,7 +117,7 @@ func (r Receipt) checkHandled() error {
 	case len(r.Written) == 0:
 		f = Failed(CodeEmptyGroup, NotDelivered, "broadcast", "no other node is alive", Advise("see %s", Command("members")), nil)
 	default:
-		// Such a node may have a broadcast handler, so the message must not be reported as undelivered.
+		// A node in Written may have run a broadcast handler, so the outcome is unknown.
 		cause := fmt.Sprintf("no handler confirmed it, and it was only written to %s that cannot acknowledge", display.Count(len(r.Written), "node"))
 		f = Failed(CodePartial, Unknown, "broadcast", cause, Advise("%s. A receiver must be an agent, or a program that calls parley.Start", SeeReceipt{}), nil)
 	}

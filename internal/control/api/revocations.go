@@ -12,7 +12,7 @@ type Publication struct {
 type PublicationReport struct {
 	Signed  string     `json:"signed,omitempty"`  // the current lists, if the request had none
 	Nodes   []NodeList `json:"nodes,omitempty"`   // the members that should have the new list, sorted by name
-	Unasked []string   `json:"unasked,omitempty"` // the members that are revoked, or have left
+	Unasked []string   `json:"unasked,omitempty"` // members that were skipped because they are revoked or have left
 }
 
 type NodeList struct {

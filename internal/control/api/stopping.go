@@ -26,7 +26,8 @@ func AgentGone(outcome, cause string, err error) *Fault {
 	return f.render()
 }
 
-// StillLeaving returns the fault of a leave call that timed out while the agent needs up to longest to shut down.
+// StillLeaving returns the fault for a leave call that timed out. longest is the maximum time that the agent needs to
+// shut down.
 func StillLeaving(longest time.Duration, err error) *Fault {
 	f := NewFault(CodeTimeout, "", wiretext.StillLeaving+longest.String(), err)
 	f.leaveWithin = longest

@@ -13,19 +13,19 @@ type Subscription struct {
 // Values of Subscription.Policy, which describe how policies affect the messages that this node would publish.
 const (
 	PolicyDenied   = "denied"   // this node's policy excludes the subscriber
-	PolicyRejected = "rejected" // the subscriber's policy rejects them
-	PolicyUnknown  = "unknown"  // the subscriber's node has not reported whether its policy accepts them
+	PolicyRejected = "rejected" // the subscriber's policy rejects the messages
+	PolicyUnknown  = "unknown"  // the subscriber's node has not reported its policy decision
 )
 
-// Miss describes a message that found no receiver. If Kind is empty, it describes a failed lookup of the group Node,
-// or of any group.
+// Miss describes a message that found no receiver. If Kind is empty, it describes a failed group lookup, and Node is
+// the group or is empty for all groups.
 type Miss struct {
 	Kind  string `json:"kind,omitempty"`
 	Node  string `json:"node,omitempty"` // a node or group
 	Topic string `json:"topic,omitempty"`
 
-	// Accepted means that the message was published or stored anyway. Scripts do that in loops, so the node
-	// rate-limits its search in this case.
+	// Accepted means that the message was published or stored anyway. The search for likely receivers is then
+	// rate-limited, because scripts send such messages in loops.
 	Accepted bool `json:"accepted,omitempty"`
 }
 

@@ -14,12 +14,12 @@ type Identity struct {
 	Tags   map[string]string `json:"tags,omitempty"` // certified tags
 	Keys   []string          `json:"keys"`           // IDs of the gossip keys, the active one first
 
-	Trust   *Trust   `json:"trust,omitempty"`   // nil from earlier releases
-	Refusal *Refusal `json:"refusal,omitempty"` // the latest rejection, until a peer accepts the certificate
+	Trust   *Trust   `json:"trust,omitempty"`   // nil if the agent runs an earlier release
+	Refusal *Refusal `json:"refusal,omitempty"` // the latest rejection; cleared when a peer accepts the certificate
 }
 
-// Trust mirrors status.Trust, which documents the fields. Importing that package would link the whole node into
-// every client. The agent converts between the two types, so the compiler keeps them in step.
+// Trust mirrors status.Trust, which documents the fields. Importing that package would link the whole node into every
+// client. The agent converts between the two types, so the compiler checks that they match.
 type Trust struct {
 	LocalPolicy     string `json:"local_policy,omitempty"`
 	PublishedPolicy string `json:"published_policy,omitempty"`
@@ -71,7 +71,7 @@ type Member struct {
 	Self     bool              `json:"self,omitempty"`  // the node that answered the call
 	Stale    bool              `json:"stale,omitempty"` // the node has changed its services since they were fetched
 	Leaf     bool              `json:"leaf,omitempty"`  // it cannot be dialed at Addr, and is reached through its homes
-	Homes    []string          `json:"homes,omitempty"` // a leaf's homes; if the Self entry is a leaf without any, the member list is partial
+	Homes    []string          `json:"homes,omitempty"` // a leaf's homes; a Self leaf without homes has only a partial member list
 	Away     bool              `json:"away,omitempty"`  // a failed leaf whose certificate is valid
 	Route    display.Route     `json:"way,omitzero"`    // route of the answering node's latest connection to this member
 }
@@ -124,7 +124,7 @@ type Providers struct {
 	Overdue   []string            `json:"overdue,omitempty"` // nodes that may offer the service, but did not send their services in time
 }
 
-// Provider is where a node offers a service.
+// Provider is the address at which a node offers a service.
 type Provider struct {
 	URL      string `json:"url"`      // the URL to dial
 	Instance string `json:"instance"` // the node's instance, in hexadecimal

@@ -57,22 +57,24 @@ const (
 	PathTraceOwner  = PathTrace + "/owner"
 	PathDryRunOwner = PathDryRun + "/owner"
 
-	// PathDial connects the caller to a node's service. PathAccept hands the caller the connections that arrive at
-	// the gossip port for the caller's port. Both respond with 101 and the protocol that follows, or with 200 if the
-	// caller should proceed without the agent. After 101, the agent waits for one byte from the caller, so that the
-	// caller's HTTP reader cannot consume what follows. A byte after the descriptor of a dialed connection means that
-	// the connection's route is lost.
+	// PathDial connects the caller to a node's service. PathAccept hands the caller the connections that arrive at the
+	// gossip port for the caller's port.
+	//
+	// Both respond with 101 and one of the Upgrade protocols below, or with 200 if the caller should proceed without
+	// the agent. After 101, the agent waits for one byte from the caller, so that the caller's HTTP reader cannot
+	// consume what follows. After passing a dialed connection's descriptor, the agent sends one more byte if that
+	// connection's route is lost.
 	PathDial   = "/v1/dial"
 	PathAccept = "/v1/accept"
 )
 
-// The protocols after PathDial and PathAccept.
+// The protocols that PathDial and PathAccept upgrade to.
 const (
 	UpgradeDescriptors = "parley-descriptors" // see socket.Pass
 	UpgradeBytes       = "parley-bytes"       // the agent copies the bytes of one connection
 )
 
-// UpgradeSession is the protocol after PathSession; see package frame.
+// UpgradeSession is the protocol that PathSession upgrades to; see package frame.
 const UpgradeSession = "parley"
 
 // Names of query parameters.

@@ -141,8 +141,7 @@ func beginMessage(b []byte, ref Ref, seq uint64, m *api.Message, raw bool) []byt
 	return appendSize(b, m.Body)
 }
 
-// lineCache holds the agent's latest line and its parsed form, because a stream of published messages repeats the
-// same line.
+// lineCache caches the last parsed line, because consecutive published messages often have identical lines.
 type lineCache struct {
 	line  []byte
 	frame FromAgent

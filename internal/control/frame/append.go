@@ -42,7 +42,6 @@ func appendBody(b, body []byte) []byte {
 	return append(b, '"')
 }
 
-// appendText appends a field unless its text is empty.
 func appendText(b []byte, name, text string) []byte {
 	if text == "" {
 		return b
@@ -50,7 +49,6 @@ func appendText(b []byte, name, text string) []byte {
 	return appendString(append(b, name...), text)
 }
 
-// appendNumber appends a field unless it is 0.
 func appendNumber(b []byte, name string, n uint64) []byte {
 	if n == 0 {
 		return b

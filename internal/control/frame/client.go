@@ -38,12 +38,11 @@ type FromClient struct {
 	Outputs   bool   // hello: a request's fault may have a body, the output of the failed command
 	Goodbye   bool   // hello: the agent sends TypeGoodbye at the end of a graceful shutdown
 	Unordered bool   // hello: pushes, publishes and stored messages that are calls may be reordered
-	Language  string // hello: word advice for the client library of this language
+	Language  string // hello: the client library for which advice is worded
 
 	Kind string // flush: limits the flush to publishes, or to the pushes to Node
 
-	// Only parley's commands use these fields. The same holds for Listener.Paused, subscriptions with several
-	// patterns, and the verdicts for a message that has not run.
+	// Only the parley command uses these fields; see also IsForCommands.
 	Wording string              // hello: WordingCommand, or empty
 	Report  *api.ListenerReport // report
 }
@@ -65,7 +64,7 @@ func (f *FromClient) IsMessage() bool {
 	return false
 }
 
-// IsQuiet reports whether f is a message that gets no result.
+// IsQuiet reports whether f is a message that gets a response only if it fails.
 func (f *FromClient) IsQuiet() bool {
 	return f.Ref.IsZero() && (f.Type == api.KindPush || f.Type == api.KindPublish && !f.Acked)
 }
@@ -147,7 +146,7 @@ func (s single) decode(data []byte) error {
 	return err
 }
 
-// several is the JSON list field that replaces a single when the list has more than one element.
+// several is a JSON array field, which is used instead of a single for two or more elements.
 type several struct{ list *[]string }
 
 // verdictFlag is a boolean JSON field that encodes one verdict.

@@ -15,7 +15,7 @@ type layout struct {
 
 type field struct {
 	name        string
-	in          func(*FromClient) any // returns a pointer to the value, or a single, several or verdictFlag
+	in          func(*FromClient) any // returns a pointer to the value, or a wrapper of type single, several or verdictFlag
 	option      *api.Option           // supplies the rules for an empty or zero value; may be nil
 	forCommands bool
 }
