@@ -47,8 +47,8 @@ func (r *record) putKeys(extra wiring.PutOptions) putKeys {
 
 func (k putKeys) mayRepeat() bool { return k.key != "" || k.request.Number != 0 }
 
-// keyScope returns the prefix of r's idempotency key in the file. A shared outbox scopes keys by topic, because a
-// node could otherwise block jobs on a topic that the policy denies it.
+// keyScope returns the prefix of r's idempotency key in the file. A shared outbox scopes keys by topic. Otherwise a
+// node could use up the keys of jobs on a topic that the policy denies it.
 func (r *record) keyScope() string {
 	if r.origin == "" {
 		return ""
@@ -56,10 +56,10 @@ func (r *record) keyScope() string {
 	return r.topic + "\x00"
 }
 
-// Release 0.5 deletes all but legacyMaxKeys entries of bucketKeyTimes in a single commit. After a rollback, a Raft
-// entry of that size would exhaust the servers' memory, so a replicated outbox indexes further keys in a bucket that
-// release 0.5 ignores. A file-backed outbox does not, because that release would consider their space unused and
-// compact the file every minute.
+// legacyMaxKeys is the number of keys that a replicated outbox indexes in bucketKeyTimes. Release 0.5 deletes all
+// further entries in a single commit, which would exhaust the servers' memory after a rollback. Further keys therefore
+// go to bucketMoreKeyTimes, which release 0.5 ignores. A file-backed outbox does not use that bucket, because release
+// 0.5 would consider its space unused and compact the file every minute.
 const legacyMaxKeys = 65536
 
 var (
@@ -73,12 +73,12 @@ type keyEntry struct {
 	key   []byte // node, 0, idempotency key
 	seq   uint64 // the message's number, or 0 if the key is not stored
 	until instant
-	sum   fingerprint // zero if written by an older release, which ignores this field
+	sum   fingerprint // zero if an older release wrote the entry
 }
 
 func (e keyEntry) timeKey() []byte { return append(store.SeqKey(uint64(e.until)), e.key...) }
 
-// keyOfTimeKey is the inverse of keyEntry.timeKey. It tolerates a damaged key.
+// keyOfTimeKey extracts the key from the result of keyEntry.timeKey. It tolerates damaged input.
 func keyOfTimeKey(timeKey []byte) []byte { return timeKey[min(len(timeKey), 8):] }
 
 func entryKey(node, key string) []byte { return []byte(node + "\x00" + key) }
@@ -183,7 +183,7 @@ func (c *change) findDuplicate(node string, keys putKeys) (seq uint64, err error
 	return c.lookupKey(node, keys.scope, keys.key, keys.sum)
 }
 
-// hasKey reports whether a Put for node would find its idempotency key, in either form.
+// hasKey reports whether keys.key or keys.otherKey is stored for node and has not expired.
 func (o *Outbox) hasKey(node string, keys putKeys) (found bool) {
 	_ = o.view(func(tx kv.Tx) error { // an unreadable file has no keys
 		reader := change{tx: tx}

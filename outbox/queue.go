@@ -23,17 +23,17 @@ type queue struct {
 	running bool          // a delivery goroutine is running
 	pool    *pool         // set for a group while running is true
 	ended   time.Time     // when the last delivery goroutine exited
-	wake    chan struct{} // buffered; cuts the wait before the next attempt short
+	wake    chan struct{} // buffered; signaled to start the next attempt early
 	grown   chan struct{} // buffered; signaled when messages may have been added
 
 	peerLimit int64          // the receiver's batch size limit in bytes; 0 if unknown
-	limitOf   codec.Endpoint // the instance that reported peerLimit; its successor may have a lower limit
+	limitOf   codec.Endpoint // the instance that reported peerLimit; the limit may change after a restart
 
 	rewindTo      uint64    // the receiver's watermark, if that is below state.acked
 	rewound       bool      // rewindTo is valid
-	peerLostState bool      // the same inbox had acknowledged more, so it has lost messages
+	peerLostState bool      // the receiver's inbox has lost messages that it had acknowledged
 	problem       string    // why the latest attempt failed; empty after a success
-	noListener    bool      // problem is that the topic has no listener
+	noListener    bool      // the latest attempt failed because the topic has no listener
 	retryAt       time.Time // zero unless delivery is backing off
 	inFlight      bool      // batches are in flight
 	flightEnded   time.Time // when inFlight last changed
@@ -172,16 +172,16 @@ type state struct {
 	offered  uint64   // no message above this number has ever been sent
 	count    uint64   // messages in the queue
 	bytes    uint64   // size of those messages, as counted toward the quota
-	failed   uint64   // the message whose handler has failed, or 0
-	attempts uint32   // number of those failures
+	failed   uint64   // sequence number of the message whose handler has failed, or 0
+	attempts uint32   // number of failures of that message
 	text     string   // the last error text, at most delivery.MaxFailText bytes
 
-	// tracedFrom is the sequence number from which a message without any record is known to have been delivered; see
-	// job_result.go. Older releases write 0.
+	// tracedFrom is the sequence number from which a message that has left no record is known to have been delivered;
+	// see job_result.go. Older releases write 0.
 	tracedFrom uint64
 
 	// These fields are not persisted; see recovery_restore.go.
-	mustJump        bool // an earlier run may have issued next and higher numbers
+	mustJump        bool // next and higher numbers may have been issued before Open
 	awaitsWatermark bool // the receiver has not replied since Open, so offered must not increase
 }
 
@@ -204,7 +204,6 @@ func (s *state) encode(node string) []byte {
 	return store.AddChecksum("receiver "+node, append(b, s.text...))
 }
 
-// decodeState decodes a receiver's state. Any error is a *DamagedError.
 func decodeState(node string, value []byte) (state, error) {
 	b, err := verifyChecksum("state of receiver "+node, "receiver "+node, value, stateSize)
 	if err != nil {

@@ -53,8 +53,7 @@ func (a *deadLetter) encode(id ID) []byte {
 	return store.AddChecksum("aside "+id.String(), append(b, a.value...))
 }
 
-// decodeDeadLetter decodes a dead letter. If it is damaged, the result is a displayable placeholder, along with the
-// error.
+// decodeDeadLetter decodes a dead letter. If the value is damaged, it returns a displayable placeholder and the error.
 func decodeDeadLetter(id ID, value []byte) (deadLetter, error) {
 	b, err := verifyChecksum(fmt.Sprintf("dead letter %v", id), "aside "+id.String(), value, deadLetterHeader-store.HeaderSize)
 	if err != nil {
@@ -115,8 +114,8 @@ func (c *change) failuresOf(seqID ID) uint32 {
 	return readAssignment(c.tx, seqID).failures
 }
 
-// storeDeadLetter writes a dead letter, and evicts others if they exceed Config.MaxDeadBytes. It returns the ID that
-// it used, which is id unless that is already taken.
+// storeDeadLetter writes a dead letter, and evicts others if they exceed Config.MaxDeadBytes. It returns the ID under
+// which the letter is stored, which is id unless that is already taken.
 func (c *change) storeDeadLetter(id ID, a deadLetter) ID {
 	o, dead, order := c.o, c.tx.Bucket(bucketDeadLetters), c.tx.Bucket(bucketOrder)
 	number := order.NextSequence()
@@ -167,7 +166,6 @@ func (c *change) dropDeadLetter(id ID, order []byte) {
 	}
 }
 
-// dequeue takes a message out of its queue.
 func (c *change) dequeue(s stored) {
 	st := c.state(s.Node)
 	if st == nil || queueOf(c.tx, s.Node).Get(s.key) == nil { // iteration found the record, but a lookup does not
@@ -180,7 +178,7 @@ func (c *change) dequeue(s stored) {
 	} else {
 		c.takeAssignment(s.ID)
 	}
-	if c.inPlace && s.Seq > 0 && s.Seq < st.next { // a damaged key must not cover a later message
+	if c.inPlace && s.Seq > 0 && s.Seq < st.next { // no tombstone for a damaged key, because it could hide a later message
 		c.cover(s.ID, 0, "")
 	} else {
 		c.erase(s)
@@ -188,7 +186,7 @@ func (c *change) dequeue(s stored) {
 }
 
 func (c *change) erase(s stored) {
-	if c.expiry > 0 { // delete the index entry now, because no quota covers it until it expires
+	if c.expiry > 0 { // delete the expiry index entry now, because no quota accounts for it
 		r, _ := s.decode()
 		c.tx.Bucket(bucketExpiry).Delete(timeKey(r.expires, s.ID))
 	}
