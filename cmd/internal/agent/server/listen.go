@@ -27,7 +27,8 @@ func (c *apiCall) answer(ctx context.Context) (any, error) {
 	if err := c.readBody(c.r.Body, 0); err != nil {
 		return nil, err
 	}
-	a := api.Answer{Reply: c.body, NoResult: len(c.body) == 0} // the commands that use this route cannot distinguish an empty result from none
+	// Treat an empty body as no result, because the clients of this route cannot express the difference.
+	a := api.Answer{Reply: c.body, NoResult: len(c.body) == 0}
 	if c.failed {
 		a = api.Answer{Err: cmp.Or(string(c.body[:min(len(c.body), api.MaxReason)]), "failed without a reason")}
 		for v := range api.FlaggedVerdicts() {

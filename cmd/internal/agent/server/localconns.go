@@ -25,7 +25,7 @@ type localListener struct {
 	log     *ratelog.Log
 	closing <-chan struct{}
 	surplus chan struct{} // a semaphore
-	high    []net.Conn    // connections with a descriptor in the top quarter; some may have been closed
+	high    []net.Conn    // admitted connections in the top quarter of the descriptor range; some may be closed
 }
 
 func (l *localListener) Accept() (net.Conn, error) {
@@ -49,9 +49,10 @@ func (l *localListener) Accept() (net.Conn, error) {
 	return c, nil
 }
 
-// admit reports whether conn is within the share of local clients. The kernel assigns the lowest free descriptor, so
-// a high one means that all lower ones are in use. Within the top quarter of the descriptors, clients may use 1/16 of
-// the limit, so that they still work when peers use the rest. They never get the top 1/32.
+// admit reports whether conn is within the share of file descriptors for local clients. It judges by the descriptor's
+// number, because the kernel assigns the lowest free one. Descriptors in the lower three quarters are always admitted.
+// In the top quarter, clients may hold 1/16 of the limit, so that they still work when peers use the rest. They never
+// get the top 1/32.
 func (l *localListener) admit(conn net.Conn, limit int) bool {
 	descriptor, _ := openfiles.Descriptor(conn)
 	if descriptor < limit-limit/4 {

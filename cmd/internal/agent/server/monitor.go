@@ -26,7 +26,7 @@ type Monitor struct {
 	base     *base // nil before Serve
 }
 
-// ListenMonitor binds addr: HOST:PORT, or a port alone for loopback. Requests may name an IP
+// ListenMonitor binds addr, which is HOST:PORT, or a port alone for loopback. A request's Host header must be an IP
 // address, localhost, HOST, this machine's host name, or one of hosts.
 func ListenMonitor(addr string, hosts []string) (*Monitor, error) {
 	host, port, err := monitorAddr(addr)

@@ -52,7 +52,6 @@ func (c *apiCall) checkTo() error {
 	return nil
 }
 
-// parseArgs converts the parameters that checkQuery has accepted.
 func parseArgs(p url.Values) (args, error) {
 	a := args{
 		group:    p.Get(api.ParamTo),
@@ -81,7 +80,6 @@ func parseArgs(p url.Values) (args, error) {
 	return a, err
 }
 
-// parseParam is like api.ParseParam, but returns a usage rejection.
 func parseParam[T bool | int | time.Duration](p url.Values, name string, into *T) error {
 	if err := api.ParseParam(p, name, into); err != nil {
 		return usage("%v", err)

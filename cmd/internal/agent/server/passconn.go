@@ -19,8 +19,8 @@ import (
 // These calls let the SP sockets of other processes use the node's underlay.Router. The agent neither sees their keys
 // nor reads their messages. api.PathDial documents the protocol.
 
-// passTimeout is how long the agent waits for a process's full control connection before it drops a connection meant
-// for that process.
+// passTimeout is how long passing a connection may block on a process that does not read. After that, the connection is
+// dropped.
 const passTimeout = 10 * time.Second
 
 // maxInTransit limits the connections passed to one process that it has not acknowledged yet. Further connections are
@@ -68,8 +68,8 @@ func (c *apiCall) passDialed(control, conn net.Conn) {
 
 func (c *apiCall) sendsReceipts() bool { return c.r.Header.Get(socket.HeaderReceipts) != "" }
 
-// passedConn represents a connection that was passed to another process. It embeds the control connection to that
-// process.
+// passedConn stands in for a connection that was passed to another process, so that the router can still close it. It
+// embeds the control connection to that process.
 type passedConn struct{ *net.UnixConn }
 
 // Close tells the process to close the passed connection. It writes a byte first, because a bare EOF would mean that
@@ -79,8 +79,8 @@ func (p *passedConn) Close() error {
 	return p.UnixConn.Close()
 }
 
-// acceptFor passes the caller each connection that arrives at the gossip port for the caller's port, until the caller
-// disconnects.
+// acceptFor passes incoming connections to the caller until it disconnects. They are the connections that reach the
+// gossip port and ask for the caller's port.
 func (c *apiCall) acceptFor(ctx context.Context) (any, error) {
 	router := c.agent.Router()
 	if router == nil || !socket.PassesDescriptors {
@@ -107,7 +107,8 @@ func (c *apiCall) acceptFor(ctx context.Context) (any, error) {
 	})
 }
 
-// closeReceived closes the oldest connection in transit for each receipt, until control or inTransit is closed.
+// closeReceived closes the agent's copy of each passed connection once the process acknowledges it. It runs until
+// control or inTransit is closed.
 func closeReceived(control net.Conn, inTransit <-chan net.Conn) {
 	for socket.AwaitReceipt(control) == nil {
 		conn, ok := <-inTransit
@@ -118,7 +119,6 @@ func closeReceived(control net.Conn, inTransit <-chan net.Conn) {
 	}
 }
 
-// passAll runs until shared is closed.
 func (c *apiCall) passAll(control net.Conn, shared net.Listener, inTransit chan<- net.Conn) {
 	for failing := false; ; {
 		conn, err := shared.Accept()

@@ -45,7 +45,6 @@ type pipeBody struct {
 
 func (b *pipeBody) Close() error { return b.rc.SetReadDeadline(time.Unix(1, 0)) }
 
-// pipeWriter flushes after each Write.
 type pipeWriter struct {
 	w  io.Writer
 	rc *http.ResponseController

@@ -51,7 +51,8 @@ func (c *apiCall) answerPortCall(ctx context.Context, ports *tunnel.Set) (any, e
 	return nil, nil
 }
 
-// borrow switches protocols and receives the caller's end of a connection, which outlives the call.
+// borrow switches protocols and receives the local connection that the caller wants to forward. That connection
+// outlives the call.
 func (c *apiCall) borrow(ctx context.Context) (tunnel.End, error) {
 	c.serving.Add(1) // package http does not wait for a hijacked connection
 	defer c.serving.Done()

@@ -13,7 +13,8 @@ import (
 const (
 	pathRequestAll = "/v1/request-all"
 
-	// headerNodes is the number of lines that follow, so that a client can show progress and detect a broken stream.
+	// headerNodes is the response header with the number of result lines, so that a client can show progress and detect
+	// a broken stream.
 	headerNodes = "Parley-Nodes"
 )
 
@@ -28,7 +29,7 @@ func requestAllQuery() []string {
 }
 
 // audience lists the nodes that a query addresses. It fails if the agent has not seen its cluster yet and knows only
-// itself. It succeeds if the agent remembers the missing members, because it can then report them.
+// itself. If the agent remembers members from before a restart, it succeeds and reports them as unreached.
 func (b *base) audience(ctx context.Context, to api.SendOptions) (api.Audience, error) {
 	if err := b.awaitJoin(ctx, false); err != nil {
 		return api.Audience{}, err

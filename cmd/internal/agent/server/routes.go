@@ -9,17 +9,16 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
-// pathTopic is served at the gateway only.
 const pathTopic = "/v1/topics/{topic}"
 
-// A route is one call of the API. A path segment "{name}" sets the parameter name.
+// A route is one call of the API. A path segment such as {node} sets the parameter of that name.
 type route struct {
 	method string
 	local  string     // path on the control socket; empty if not served there
 	public string     // path on the gateway; empty if not served there
 	query  []string   // parameters that the gateway accepts
 	kind   string     // message kind, if the body is a message; faults then report its outcome
-	joined bool       // needs the member list, so it waits for the agent to join; see also deliver
+	joined bool       // the call needs the member list, so it waits for the agent to join
 	stream bool       // runs without a timeout; the gateway accepts a ticket for it
 	needs  authorizer // nil restricts the route to the agent's user and root
 
