@@ -22,8 +22,8 @@ import (
 // noSize is the body size reported for a frame without a raw body.
 const noSize = -1
 
-// ParseText parses a frame from a websocket text message. After an error, f still holds whichever of Type, Ref and
-// Seq could be read.
+// ParseText parses a frame from a websocket text message. After an error, f's Type, Ref and Seq are still set if they
+// could be read.
 func ParseText(data []byte, f *FromClient) error {
 	size, err := parse(data, f)
 	if broken, ok := errors.AsType[BrokenError](err); ok {

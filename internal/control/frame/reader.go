@@ -20,9 +20,9 @@ const (
 // SmallFrame is the buffer size, in bytes, that a Reader may always use, regardless of its Gate.
 const SmallFrame = 32 << 10
 
-// A Gate limits a Reader's memory. It is called before each read, with the number of bytes buffered so far for the
-// current line or raw body, and the most that it could need. It returns how many bytes the Reader may buffer, which
-// must exceed has. It may block, and any error stops the Reader.
+// A Gate limits a Reader's memory, and is called before each read. has is the number of bytes buffered for the current
+// line or raw body, and most is the maximum that it could need. The Gate returns how many bytes the Reader may buffer,
+// which must exceed has. It may block, and any error stops the Reader.
 type Gate func(has, most int) (allowed int, err error)
 
 // LineNeeds returns the "most" argument of a Gate for a line of at least n bytes.
@@ -71,8 +71,8 @@ func (r *Reader) Trim() {
 
 // ReadClient reads a client's next frame. f.Body is valid until the next call.
 //
-// An *api.Fault reports an invalid frame, and f then holds whichever of Type, Ref and Seq could be read. The caller
-// may continue reading unless the error is a [BrokenError]. Any other error comes from the source.
+// An *api.Fault reports an invalid frame; f's Type, Ref and Seq are still set if they could be read. The caller may
+// continue reading unless the error is a [BrokenError]. Any other error comes from the source.
 func (r *Reader) ReadClient(f *FromClient) (err error) {
 	size, invalid := r.readHead(f)
 	if size == noSize {

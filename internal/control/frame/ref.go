@@ -9,13 +9,13 @@ import (
 // Limits of a Ref.
 const (
 	maxRefText   = 128     // bytes
-	maxRefNumber = 1 << 53 // JavaScript has no larger integers
+	maxRefNumber = 1 << 53 // larger integers are not exact in JavaScript
 )
 
 // Ref is a client's identifier for a call or listener: a number or a string. Refs are comparable, and the zero value
 // means no ref.
 type Ref struct {
-	next uint64 // the number plus one
+	next uint64 // the number plus one; 0 if the ref is not a number
 	text string
 }
 

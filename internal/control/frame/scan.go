@@ -10,9 +10,9 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
-// scanner is the fast path of parse for the most frequent frames: answers, and messages other than broadcasts, with a
-// raw body or none. It handles only JSON that starts with the type and has no white space or escapes. It gives up on
-// anything else, so only parse decides what is invalid. FuzzScan checks that the two agree.
+// scanner is the fast path of parse. It handles answers and non-broadcast messages whose body is raw or absent. The
+// JSON must start with the type and have no white space or escapes. Anything else falls back to parse, which alone
+// reports errors. FuzzScan checks that the two agree.
 type scanner struct {
 	rest []byte
 
@@ -101,7 +101,7 @@ func (s *scanner) scanInto(into any) (ok bool) {
 		n, ok := s.number()
 		*v = int(n)
 		return ok && n > 0 && n <= math.MaxInt32 // 0 may be invalid, so leave it to parse
-	case *string: // not interned: values such as keys would only evict the strings that repeat
+	case *string: // not interned, because unique values such as keys would evict the recurring strings
 		text, ok := s.quoted()
 		*v = string(text)
 		return ok && len(text) > 0 && isPlainText(text) // an empty string may be invalid
@@ -131,7 +131,7 @@ func (s *scanner) headers() (h codec.Headers, ok bool) {
 		return h, false
 	}
 
-	// Slice all names and values from one string, in which quotes appear only as their delimiters.
+	// Allocate one string for all names and values. Splitting at quotes is safe, because plain text contains none.
 	rest := string(object[:len(object)-len(s.rest)])
 	pairs := make([]string, 2*count, 2*codec.MaxHeaders)
 	for i := range pairs {

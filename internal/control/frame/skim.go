@@ -90,8 +90,8 @@ func (s *skimmer) endMember() {
 	s.member = s.member[:0]
 }
 
-// reject takes the place of parse for the skimmed line. It sets the fields of f that could be read, and returns why
-// as the error.
+// reject is the substitute for parse on a skimmed line. It sets the fields of f that could be read, and returns why as
+// the error.
 func (s *skimmer) reject(f *FromClient, why *api.Fault) (size int64, err error) {
 	*f = FromClient{}
 	if s.state != skimAfter {

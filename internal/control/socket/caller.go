@@ -8,7 +8,8 @@ import (
 )
 
 // Guard wraps l, a listener of s, so that it accepts only this process's user, root and the members of the socket's
-// group. It logs all other callers. The socket's mode has the same effect, but the mode can be changed.
+// group. Other callers are logged and rejected. This duplicates the socket's file mode, in case someone changes that
+// mode.
 func (s *Socket) Guard(l net.Listener, log *slog.Logger) net.Listener {
 	return guardedListener{l, s.home.group, log}
 }
@@ -42,7 +43,6 @@ func IsOwner(conn net.Conn) bool {
 
 func isOwner(user int) bool { return user == 0 || user == os.Geteuid() }
 
-// caller returns the user ID of the peer.
 func caller(conn net.Conn) (user int, err error) {
 	raw, err := conn.(syscall.Conn).SyscallConn()
 	if err != nil {

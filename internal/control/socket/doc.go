@@ -1,5 +1,4 @@
-// Package socket creates and locates control sockets, the Unix sockets over which package agentconn reaches an agent's
-// package server.
+// Package socket creates and locates control sockets, the Unix sockets over which local programs call an agent.
 //
 // An agent calls [Listen], which locks the path against other agents, or [ListenFor], which also admits the members
 // of a [Group]. [Socket.Restore] recreates the files if a logout or a /tmp cleaner removes them. A command calls

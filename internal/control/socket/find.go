@@ -50,7 +50,7 @@ func fallbackDir() string { return filepath.Join(systemRoot, "tmp", "parley-"+us
 // too long and the user has not chosen Dir.
 func DefaultPath(name string) string { return fitting(PathIn(Dir(), name)) }
 
-// fitting returns path, or its counterpart in fallbackDir if it is too long for a socket.
+// fitting returns path, or its counterpart in fallbackDir if path is too long for a socket.
 func fitting(path string) string {
 	if checkLength(path) == nil || os.Getenv(EnvSocketDir) != "" || runtime.GOOS == "windows" {
 		return path
@@ -74,8 +74,8 @@ func sparePath(path string) string {
 	return fitting(filepath.Join(tempDir(), filepath.Base(path)))
 }
 
-// userDirs returns the existing directories that Dir may return for the user uid, or for any user if uid is "*". They
-// differ between a login session, cron or a service manager, and macOS.
+// userDirs returns the existing default socket directories of the user uid, or of all users if uid is "*". There are
+// several, because Dir differs between login sessions, cron or a service manager, and macOS.
 func userDirs(uid string) (dirs []string) {
 	for _, pattern := range []string{
 		loginDir(uid), filepath.Join(systemRoot, "tmp", "parley-"+uid), filepath.Join(systemRoot, "var/folders/*/*/T", "parley-"+uid),
@@ -133,7 +133,7 @@ func checkDir(dir string, owners ...string) error {
 type Agent struct{ Name, Path string }
 
 // Agents lists the running agents that Choose can select, starting with those in Dir. Each name is listed once. It
-// fails if Dir is unsafe or unreadable, but skips other such directories.
+// fails if Dir is unsafe or unreadable. Any other unsafe or unreadable directory is skipped.
 func Agents() (found []Agent, err error) {
 	for i, dir := range searchDirs() {
 		owners := trustedUsers()
@@ -158,8 +158,8 @@ func Agents() (found []Agent, err error) {
 	return found, nil
 }
 
-// Choose returns the socket that a command uses: path, else that of the agent with the given name,
-// else that of the only agent. Agents in Dir take precedence. Every error is a *Fault.
+// Choose selects the socket for a command. It returns path if that is set, else the socket of the named agent, else the
+// socket of the only running agent. Agents in Dir take precedence. Every error is a *Fault.
 func Choose(path, agent string) (string, error) {
 	if path != "" {
 		if err := cmp.Or(CheckNotURL(path), checkLength(path)); err != nil {
