@@ -17,7 +17,8 @@ var (
 // maxDelay is far longer than any job needs. It catches times given in the wrong unit.
 const maxDelay = 10 * 366 * 24 * time.Hour
 
-// dueKey returns a timeKey in system time, which unlike the Outbox's clock advances while the machine is suspended.
+// dueKey returns the index key of a delayed job. It uses system time, because the Outbox's clock stops during a
+// suspend.
 func dueKey(begin int64, id ID) []byte { return timeKey(instant(begin), id) }
 
 // beginOf converts t to Unix milliseconds, rounding up so that no job starts early.

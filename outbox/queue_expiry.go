@@ -30,7 +30,7 @@ type clock struct {
 const clockSize = 16
 
 // downtimeFunc returns the time since the clock was saved. For a file it is time.Since. A replicated outbox ignores
-// savedAt, which another machine's system clock may have produced.
+// savedAt, because it may come from another machine's clock.
 type downtimeFunc func(savedAt time.Time) time.Duration
 
 // startClock restores a clock from the output of save, or starts a new one if saved is nil.
@@ -90,8 +90,8 @@ func (o *Outbox) sweep() {
 		case <-o.swept:
 		case <-timer:
 		}
-		// A restarted server cannot measure the time since the last commit, so commit periodically to bound the lost
-		// time.
+		// A restarted server cannot measure the time since the last commit, so commit periodically to limit how far the
+		// clock can fall behind.
 		if o.isReplicated() && hasTimed && time.Since(saved) >= clockCheckInterval {
 			saved = time.Now()
 			_ = o.do(o.ctx, func(*change) error { return nil }) // an error cancels o.ctx
@@ -127,10 +127,9 @@ func (c *change) expire() error {
 	return nil
 }
 
-// expireOne handles the expiry of one message. If the receiver may have seen the message, only its reply to the next
-// batch can show whether it was handled, so the decision is postponed. If the receiver stays unreachable, the message
-// is dead-lettered as Unknown. A receiver that returns later is told to skip the message, unless it has already
-// handled it.
+// expireOne handles the expiry of one message. If the receiver may have seen the message, the expiry is postponed until
+// its next reply shows whether it was handled. If the receiver stays unreachable, the message is dead-lettered as
+// Unknown. A receiver that returns later is told to skip the message, unless it has already handled it.
 func (c *change) expireOne(at instant, s stored) {
 	r, err := s.decode()
 	switch st := c.state(s.Node); {

@@ -17,8 +17,8 @@ import (
 //  2. It sends no new messages to a receiver until that receiver has reported its watermark. A watermark above
 //     state.offered proves a restore, and the queue then switches to a new stream.
 
-// jump skips past the sequence numbers that a lost run may have issued (rule 1 above). It is called before a message
-// is added to queue.
+// jump skips the sequence numbers that may have been issued after a backup (rule 1 above). It is called before a
+// message is added to queue.
 func (c *change) jump(queue kv.Bucket, st *state) {
 	if !st.mustJump {
 		return
@@ -33,8 +33,8 @@ func (c *change) jump(queue kv.Bucket, st *state) {
 	st.next, st.mustJump = first, false
 }
 
-// diverged reports whether the receiver has seen a message of this stream that is not in the file, which means that
-// the file is an older copy.
+// diverged reports whether the file is an older copy, because the receiver has seen a message of this stream that the
+// file lacks.
 func (c *change) diverged(node string, st *state, reply *codec.OutboxReply) bool {
 	if reply.Last > st.offered || reply.Verdict == codec.OutboxDiverged {
 		return true

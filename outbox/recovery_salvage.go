@@ -14,10 +14,9 @@ import (
 // whyRescued is the text of a dead letter that was created from a salvaged queue record.
 const whyRescued = "it was recovered from a damaged file, and may have been handled or removed already"
 
-// A rescuer restores records that salvage finds in unreachable pages. A record's checksum covers its key, which
-// proves its identity but not that it is current, because free pages hold records that left the outbox long ago. A
-// record is therefore restored only if an index still lists it. Queues have no index, so their records become dead
-// letters with the reason Unknown.
+// A rescuer restores records that salvage finds in unreachable pages. A valid checksum does not prove that a record is
+// current, because free pages hold records that left the outbox long ago. A record is therefore restored only if an
+// index still lists it. Queues have no index, so their records become dead letters with the reason Unknown.
 type rescuer struct {
 	tx         kv.Tx
 	incomplete map[string]*incompleteQueue
@@ -88,7 +87,7 @@ func (r *rescuer) makeDeadLetter(q *incompleteQueue, seqID ID, value []byte) {
 	order.Put(store.SeqKey(number), idKey(seqID))
 
 	q.count = max(q.count-1, q.present) // load counts the rest as vanished
-	q.tracedFrom = 0                    // an outdated record may be hiding the loss of another
+	q.tracedFrom = 0                    // this record may be outdated, and so hide the loss of another from the count
 	r.tx.Bucket(bucketReceivers).Put([]byte(seqID.Node), q.encode(seqID.Node))
 }
 

@@ -8,8 +8,8 @@ import (
 	"github.com/parley-mesh/parley/outbox/internal/delivery"
 )
 
-// A shared outbox stores the group jobs of many nodes; see wiring.Options.SharedOutbox. Neither its file nor the
-// records of its workers contain the host's name, so another node can continue with the same file.
+// A shared outbox stores the group jobs of many nodes; see wiring.Options.SharedOutbox. The host's name appears neither
+// in its file nor in the workers' records, so another node can take over the file.
 
 // A job's request must fit the Messenger's limit even with the largest body. A shared outbox makes space for the
 // origin by sending fewer acknowledgments with each job.
@@ -37,7 +37,6 @@ func (o *Outbox) requestHeader(origin string) []byte {
 	return delivery.SharedHeader{Sender: o.senderName(), Origin: origin}.Append(nil)
 }
 
-// maxAcks returns the number of acknowledgments that may accompany a job.
 func (o *Outbox) maxAcks() int {
 	if o.isShared() {
 		return maxSharedAcks

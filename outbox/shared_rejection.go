@@ -32,9 +32,9 @@ func (o *Outbox) isRejectedServer(err error) bool {
 	return err != nil && o.isShared() && (errors.Is(err, unicast.ErrForbidden) || delivery.IsServerRejection(err))
 }
 
-// canLeaveRejectingMember reports whether to stop waiting for a result that the member withholds. A member that has
-// restarted no longer runs the job, and may never accept this server again. A job with Once still waits until it
-// expires, because it could only become a dead letter.
+// canLeaveRejectingMember reports whether to stop waiting for a member that rejects this server's result queries. That
+// is the case if the member has restarted, because it no longer runs the job. A job with Once still waits until it
+// expires, because giving up would make it a dead letter.
 func (t *task) canLeaveRejectingMember() bool {
 	assigned, current := t.at.query.Instance, t.o.instanceOf(t.at.member)
 	hasRestarted := assigned != 0 && current != 0 && current != assigned

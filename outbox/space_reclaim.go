@@ -22,8 +22,7 @@ const (
 	// cannot reuse the pages that it frees, so a larger step would need more free space.
 	moveBytes = 64 << 10
 
-	// movesInClose limits the number of such commits during Close. An outbox full of dead letters would need
-	// thousands.
+	// movesInClose limits the commits that move dead letters during Close. A full outbox would need thousands.
 	movesInClose = 16
 )
 
@@ -40,8 +39,8 @@ func (o *Outbox) oversized() bool {
 }
 
 // reclaim deletes the records under tombstones and then compacts the file, as far as free space allows. After each
-// step that moves dead letters, it stops if interrupt returns true. It reports whether it made progress without any
-// failure.
+// commit that moves dead letters, it stops moving them if interrupt returns true. It reports whether it made progress
+// without any failure.
 //
 // Each failed commit verifies the whole file, so erasing and moving each stop at their first failure.
 func (o *Outbox) reclaim(interrupt func() bool) (progress bool) {
@@ -57,8 +56,8 @@ func (o *Outbox) reclaim(interrupt func() bool) (progress bool) {
 	if o.tombstones > 0 || !o.oversized() {
 		return progress
 	}
-	// Once its unused pages are released, the file needs free disk space for each commit. Another process may take
-	// that space first, so take this risk only when no messages are waiting for delivery.
+	// Let Shrink release the file's unused pages only if no messages are waiting. Without those pages, each commit
+	// needs free disk space, which another process may take first.
 	size, err := o.store.Shrink(o.pending == 0 && o.delayed == 0)
 	if err != nil {
 		o.quiet.Warn("cannot shrink the file yet", slog.Any("err", err))

@@ -42,7 +42,6 @@ type share struct {
 	evicted uint64 // the receiver has no entries before this position in the index; see nextToEvict
 }
 
-// shares is indexed by kind and receiver.
 type shares [shareKinds]map[string]share
 
 func (s *shares) add(kind shareKind, node string, delta share) {

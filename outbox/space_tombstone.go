@@ -40,7 +40,6 @@ func (l rangeTombstone) encode() []byte {
 	return store.AddChecksum("leftover "+string(l.key()), b)
 }
 
-// decodeTombstone decodes a tombstone. Any error is a *DamagedError.
 func decodeTombstone(key, value []byte) (rangeTombstone, error) {
 	const what = "the record of messages removed while the disk was full"
 	b, err := verifyChecksum(what, "leftover "+string(key), value, tombstoneSize)
@@ -148,8 +147,8 @@ func (c *change) deleteTombstone(l rangeTombstone) {
 	c.tombstones--
 }
 
-// loadTombstones counts the tombstones and their dead letters, and deletes damaged tombstones. The records under
-// those reappear, and are redelivered or dead-lettered. It returns each receiver's highest covered sequence number.
+// loadTombstones counts the tombstones and their dead letters, and returns each receiver's highest covered sequence
+// number. It deletes damaged tombstones, whose records then reappear and are redelivered or dead-lettered.
 func (c *change) loadTombstones() (last map[string]uint64) {
 	last = make(map[string]uint64)
 	var damaged [][]byte
