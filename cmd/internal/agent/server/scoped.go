@@ -10,9 +10,9 @@ import (
 	"github.com/parley-mesh/parley/internal/protocol"
 )
 
-// deliverFor delivers d, which the caller is authorized to send. For a caller with scopes, it closes two side
-// channels. It binds the idempotency key to the kind and topic, because the key could otherwise block or impersonate
-// a message on another topic. It also removes suggestions, which reveal other topics, groups and nodes.
+// deliverFor delivers d, which the caller is authorized to send. For a caller with scopes, it binds the idempotency key
+// to the kind and topic, because the key could otherwise block or impersonate a message on another topic. It also
+// removes suggestions from the result, because they reveal other topics, groups and nodes.
 func (b *base) deliverFor(ctx context.Context, caller rights.Rights, d api.Delivery) (api.Result, error) {
 	if !caller.IsScoped() {
 		return b.deliver(ctx, d)
@@ -38,9 +38,9 @@ func (b *base) deliverFor(ctx context.Context, caller rights.Rights, d api.Deliv
 var errJobHidden = api.Explain(api.CodeNoMessage, "", "no such job is visible to this token or ticket", api.Advise(
 	`it needs the scope "outbox" for the job's topic, and can see only jobs that were stored with a start time, %s or %s`, api.OptionAttempts, api.OptionResult), nil)
 
-// jobFor performs a call on a job, subject to the caller's rights. A caller with scopes cannot access a message
-// without api.JobOptions: its number is easy to guess, and a token that was issued only to store such messages must
-// not cancel those of others.
+// jobFor performs a call on a job, subject to the caller's rights. A caller with scopes cannot access a message that
+// was stored without api.JobOptions. The IDs of such messages are easy to guess, so the caller could otherwise cancel
+// other callers' messages.
 func (b *base) jobFor(ctx context.Context, caller rights.Rights, call api.JobCall) (api.Job, error) {
 	if !caller.IsScoped() {
 		return b.agent.Job(ctx, call)
@@ -59,9 +59,9 @@ func (b *base) jobFor(ctx context.Context, caller rights.Rights, call api.JobCal
 		job, err = b.agent.Job(ctx, call)
 	}
 	switch {
-	case job.IsBehind: // the earlier message may have another topic
+	case job.IsBehind: // hide the earlier message, which may be on another topic
 		job.Why = "behind an earlier message"
-	case job.Attempts == 0 && job.Reason != api.StateFailed: // the text did not come from the job's handler
+	case job.Attempts == 0 && job.Reason != api.StateFailed: // the agent wrote this text, not the handler, so remove its suggestion
 		job.Why = cmp.Or(job.PlainWhy, job.Why)
 	}
 	return job, err

@@ -110,12 +110,12 @@ type sse struct {
 	err error      // the first write error
 }
 
-// begin writes the header. A stream that is resumed without a replay starts with "lagged".
+// begin writes the header. If resumed is set, it also sends a "lagged" event, because missed events are not replayed.
 func (s *sse) begin(resumed bool) error {
 	s.w.Header().Set("Content-Type", "text/event-stream")
 	s.w.Header().Set("X-Accel-Buffering", "no") // proxies must not buffer the events
 	s.w.WriteHeader(http.StatusOK)
-	// A client sends Last-Event-ID only after it has seen an ID. An ID alone fires no event.
+	// Send an ID without an event, so that the client has a Last-Event-ID if it reconnects before the first event.
 	if err := s.text(fmt.Sprintf(":\nretry: 2000\nid: %s-%d\n\n", s.stream, s.n)); err != nil || !resumed {
 		return err
 	}
@@ -135,7 +135,7 @@ func (s *sse) event(name string, data any) error {
 			_, err := io.WriteString(s.w, "\n\n")
 			return err
 		}
-		text, err := json.Marshal(data) // one line
+		text, err := json.Marshal(data)
 		if err != nil {
 			return err
 		}

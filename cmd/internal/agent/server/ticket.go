@@ -15,12 +15,12 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
-// tickets manages tickets, each of which authenticates one stream. They exist because browsers cannot add a header to
-// an EventSource or a WebSocket, and the token must stay out of URLs, which are logged.
+// tickets manages single-use credentials, each of which authenticates one stream. They exist because browsers cannot
+// add a header to an EventSource or a WebSocket, and the token must stay out of URLs, which are logged.
 //
-// An EventSource reconnects to the same URL, so a used ticket must be able to resume its stream, yet be worthless to
-// a reader of the logs. Its event IDs therefore begin with a second secret, the resume key, which the browser returns
-// in the Last-Event-ID header.
+// An EventSource reconnects to the same URL, so a used ticket must be able to resume its stream. It must also be
+// useless to anyone who finds it in a log. The stream's event IDs therefore begin with a second secret, the resume key,
+// which the browser returns in the Last-Event-ID header.
 //
 // Tickets are looked up by their hash, so the timing of a lookup reveals nothing about valid tickets.
 type tickets struct {
@@ -214,8 +214,9 @@ func (c *apiCall) releaseTicket() {
 	}
 }
 
-// lastPosition returns where the client left its stream, or "". A page that opens a new EventSource cannot set the
-// header, so it passes the event ID in the query. Its automatic reconnects then have both, and the header wins.
+// lastPosition returns the position at which the client wants to resume its stream, or "". A page that opens a new
+// EventSource cannot set Last-Event-ID, so it passes the ID in the query. Automatic reconnects then send both, and the
+// header takes precedence.
 func (c *apiCall) lastPosition() string {
 	resumeKey, position := cutResumeKey(c.params.Get(paramLastEventID))
 	if resumeKey != "" {

@@ -92,7 +92,7 @@ func addTokenLine(scopes map[secret][]rights.Scope, line string) (unscoped strin
 	return "", nil
 }
 
-// checkToken validates a token. The error never contains it.
+// checkToken validates a token. The error never contains the token.
 func checkToken(token string) error {
 	if n := len(token); n < minToken || n > maxToken {
 		return fmt.Errorf("the token has %d characters and must have between %d and %d", n, minToken, maxToken)
@@ -113,7 +113,6 @@ type secret [sha256.Size]byte
 
 func newSecret(token string) secret { return sha256.Sum256([]byte(token)) }
 
-// is compares in constant time.
 func (s secret) is(token string) bool {
 	other := newSecret(token)
 	return subtle.ConstantTimeCompare(s[:], other[:]) == 1

@@ -142,7 +142,7 @@ func (c *websocketConn) Read(b []byte) (n int, err error) {
 
 func (c *websocketConn) TryWrite([]byte) int { return 0 }
 
-// Write writes one chunk from the start of b. It has no timeout; see keepAlive.
+// Write writes one chunk from the start of b. It has no timeout, because keepAlive detects a stalled client.
 func (c *websocketConn) Write(b []byte) (n int, err error) {
 	piece := b[:min(len(b), websocketChunk)]
 	if c.isBinary.Load() {
@@ -152,7 +152,7 @@ func (c *websocketConn) Write(b []byte) (n int, err error) {
 		piece = piece[:len(piece)-len(rest)]
 		err = c.watch(func() error { return c.writeText(text, isLast) })
 	}
-	if err != nil { // clients never receive a partial message
+	if err != nil { // a failed write counts as 0 bytes, because the client discards a partial message
 		return 0, err
 	}
 	return len(piece), nil
@@ -232,5 +232,5 @@ func (c *websocketConn) End(stopping bool) {
 
 func (c *websocketConn) Close() error {
 	c.cancel()
-	return c.ws.CloseNow() // after a close handshake this does nothing
+	return c.ws.CloseNow()
 }

@@ -59,7 +59,6 @@ func publicWording(command func(api.Command) string, option func(api.Option) str
 	}
 }
 
-// routeOrCommand returns the gateway's route for a command if there is one, and otherwise the command line.
 func routeOrCommand(c api.Command) string {
 	switch c {
 	case "members":
@@ -70,7 +69,6 @@ func routeOrCommand(c api.Command) string {
 	return api.CommandLine.Command(c)
 }
 
-// methodOrCommand returns the client libraries' method for a command if there is one, and otherwise the command line.
 func methodOrCommand(c api.Command) string {
 	name, flags, _ := strings.Cut(string(c), " ")
 	switch {

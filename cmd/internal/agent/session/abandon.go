@@ -18,7 +18,7 @@ func (o *output) abandon() map[frame.Ref]int {
 	o.mu.Lock()
 	large := slices.Clone(o.large)
 	var frames []byte
-	if len(large) == 0 || !large[0].pieces.HasStarted() { // otherwise taken holds a piece of a large frame
+	if len(large) == 0 || !large[0].pieces.HasStarted() { // otherwise o.taken is part of a large frame, which is counted below
 		frames = slices.Clone(o.taken)
 	}
 	taken := uint64(len(frames))

@@ -9,17 +9,17 @@ import (
 )
 
 // This file implements admission control for large frames. While many remote clients are connected, each large frame
-// must reserve memory in a largePool. Small frames need no reservation, so one client cannot block those of another.
+// must reserve memory in a largePool. Small frames need no reservation, so one client cannot block another's small
+// frames.
 
 const (
-	// fewClients is the number of remote clients up to which each may keep buffers for the largest frames. That saves
-	// a third of the CPU time.
+	// fewClients is the number of remote clients up to which large frames need no reservation, and each client may keep
+	// large buffers. That saves a third of the CPU time.
 	fewClients = 64
 
 	largeBody = 16 << 10
 )
 
-// mustConserveMemory reports whether the client is one of more than fewClients remote clients.
 func (s *session) mustConserveMemory() bool { return !s.IsLocal && s.Memory.remote.Load() > fewClients }
 
 func (s *session) needsReservation(body []byte) bool {
@@ -34,7 +34,7 @@ type largeFrame struct {
 
 	ref        frame.Ref
 	isReply    bool
-	isStreamed bool // see Abandon
+	isStreamed bool // counted by output.abandon if it is not written
 	isWritten  bool
 }
 
@@ -96,7 +96,8 @@ func (o *output) addLargeLocked(f *largeFrame) {
 	o.largeBytes += f.reservation.size
 }
 
-// takeLargeLocked returns the frames before the first large frame, or if there are none, that frame's next piece.
+// takeLargeLocked returns the next bytes to write while a large frame is queued: first the frames before it, then its
+// pieces.
 func (o *output) takeLargeLocked() (b []byte) {
 	f := o.large[0]
 	if f.before != nil {

@@ -15,8 +15,8 @@ import (
 	"github.com/parley-mesh/parley/internal/net/flush"
 )
 
-// reconnectTimeout is how long stored jobs wait for a remote client to reconnect. Local clients need none, because
-// their socket closes only when the process exits.
+// reconnectTimeout is how long stored jobs wait for a remote client to reconnect. Jobs do not wait for a local client,
+// whose socket closes only when the process exits.
 const reconnectTimeout = 10 * time.Second
 
 // Limits on a listener's resume and held fields, in bytes.
@@ -44,7 +44,7 @@ type attachment struct {
 type attachments struct {
 	mu    sync.Mutex
 	byRef map[frame.Ref]*attachment
-	holds int // how many of them are holds
+	holds int // number of attachments with isHold set
 }
 
 func (s *session) attach(f *frame.FromClient) error {
@@ -156,7 +156,8 @@ func (as *attachments) remove(a *attachment) {
 	}
 }
 
-// key returns the key of ref among the attachments. Without hello there is only one, whatever its ref.
+// key returns the key of ref in attachments.byRef. A session without hello has at most one attachment, which every ref
+// selects.
 func (s *session) key(ref frame.Ref) frame.Ref {
 	if !s.greeted {
 		return frame.Ref{}
@@ -260,7 +261,7 @@ func (a *attachment) Put(ctx context.Context, ev api.ListenerEvent) bool {
 	return true
 }
 
-// queueWhenSpace waits for space in the output and adds a message of a. On success, it leaves the output locked.
+// queueWhenSpace waits for space in the output and queues m. On success, it leaves the output locked.
 func (a *attachment) queueWhenSpace(ctx context.Context, seq uint64, m *api.Message) bool {
 	if a.out.lockWhenSpace(ctx, messageBacklog) != nil {
 		return false
@@ -346,8 +347,8 @@ func (s *session) answer(f *frame.FromClient) error {
 	return s.Agent.Answer(s.ctx, id, f.Seq, answer)
 }
 
-// failAnswer fails the message whose answer was rejected, because its client will not answer again. It does nothing
-// for a client without hello, which may.
+// failAnswer fails the message whose answer was rejected, because the client will not answer again. It does nothing in
+// a session without hello, where the client may retry the answer.
 func (s *session) failAnswer(f *frame.FromClient, why error) {
 	if a, id := s.findAttached(f.Ref); a != nil && s.greeted && f.Seq != 0 {
 		failure := api.Answer{Err: "its answer was rejected: " + why.Error()}
