@@ -85,10 +85,10 @@ func (o *Outbox) Stats() Stats {
 	return s
 }
 
-// Oldest returns the time at which the oldest message at the head of any queue was stored, or the zero time if
-// no message is waiting. It ignores messages whose handlers are running or have requested a delay. For a
-// delayed message, the scheduled start time is used. A group message that has failed blocks no others, so it
-// counts only from the end of its backoff.
+// Oldest returns the time at which the longest-waiting message at the head of a queue was stored, or the zero time if
+// no message is waiting. It ignores messages whose handlers are running or have requested a delay. For a delayed
+// message, the scheduled start time is used. A group message that has failed blocks no others, so it counts only from
+// the end of its backoff.
 //
 // Errors: ErrClosed, *StoreError.
 func (o *Outbox) Oldest() (put time.Time, err error) {

@@ -42,8 +42,8 @@ func (s *storage) update(fn func(kv.Tx) error) (committed bool, err error) {
 // neither logged nor counted as a failure.
 func (s *storage) isDeposed(err error) bool { return s.isReplicated() && errors.Is(err, ErrClosed) }
 
-// condition returns the result of store.Store.Condition. It is empty for a journal, whose owner reports the state of
-// its disk.
+// condition returns the result of store.Store.Condition. The result is empty for a replicated outbox, because the
+// journal's owner reports the state of its disk.
 func (s *storage) condition() (disabled, remedy, writeError string) {
 	if s.isReplicated() {
 		return "", "", ""
@@ -98,10 +98,10 @@ func (o *Outbox) openStorage(dir string) error {
 // closeStorage is called after the committing goroutine has exited.
 func (o *Outbox) closeStorage() error {
 	if o.isReplicated() {
-		o.replicated.Close() // a final commit could block until the journal notices that it has no majority
+		o.replicated.Close() // no final commit, which could block until the journal notices that it has no majority
 		return nil
 	}
-	// The commit saves the clock. Without it, the next Open continues from the previous commit.
+	// This empty commit saves the clock. If it fails, the next Open uses the value from the previous commit.
 	err := o.commitOnce(nil, false)
 	if isDisabled(err) {
 		store.LogWriteError(o.log.Error, o.quiet, err)

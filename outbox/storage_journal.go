@@ -10,9 +10,9 @@ import (
 	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
-// openJournal loads a replicated outbox. No job can be stored until it returns, so it only counts the records, and
-// relies on the journal to have verified its own files. It does not repair records, because a repair would overwrite
-// the other servers' intact copies.
+// openJournal loads a replicated outbox. To be fast, it only counts the records, and relies on the journal to have
+// verified its own files. It does not repair records, because a repair would overwrite the other servers' intact
+// copies.
 func (o *Outbox) openJournal(journal wiring.Journal) error {
 	if !o.isShared() {
 		return errors.New("only a shared outbox can be replicated")
@@ -56,15 +56,15 @@ func (c *change) loadReplicated(idle time.Duration) (err error) {
 	if c.foundDamage {
 		return &DamagedError{"the record of messages removed while the disk was full", "it is unreadable"}
 	}
-	// An imported file's index may have a damaged entry that outlives its dead letter. Every server has that entry, so an
-	// error would stop the outbox permanently, whereas deleting the entry loses no job.
+	// Contents imported from a file may have an index entry whose dead letter is missing. Let loadDeadLetters delete
+	// it, which loses no job. Returning an error would stop the outbox permanently, because every server has the entry.
 	c.loadDeadLetters()
 	c.write()
 	return nil
 }
 
-// isLarge reports whether a replicated commit should take no further changes. The size of an op does not include the
-// records that it moves, and a large log entry blocks replication.
+// isLarge reports whether a replicated commit should take no further changes, because a large log entry blocks
+// replication. It measures the write set, since an op's size omits the records that the op moves.
 func (c *change) isLarge() bool { return c.tx.WriteSetSize() >= commitBytes }
 
 // jobGrowth is the disk space that is reserved for each unfinished job. It covers the job's assignment with a
@@ -82,8 +82,8 @@ func (c *change) lacksSpaceFor(p *op) bool {
 	if p.size > 0 {
 		return written+p.size > forJobs
 	}
-	// Part of the reserve always belongs to results, so a result waits only if other results can expire and free
-	// space.
+	// Part of the reserve always belongs to results. A result therefore waits for space only if other results exist
+	// that will expire and free some.
 	return p.outgrowsJob && written > forResults && c.resultsSize >= forResults-forJobs
 }
 
