@@ -15,7 +15,7 @@ import (
 // the sum of the current time and a hash of the node's name. Neither depends on stored state, so numbers stay unique
 // after a restore or a rebuild. The ranges are:
 //
-//	from 1               short sequence numbers of a new file, and the jumps of earlier releases
+//	from 1               short sequence numbers, issued in a new file or by earlier releases
 //	from firstUniqueSeq  unique sequence numbers (18 digits)
 //	from firstJobID      job IDs (19 digits), which stay below 1<<63
 const (
