@@ -55,7 +55,9 @@ type condition struct {
 	disabled   atomic.Pointer[DisabledError] // never cleared
 	locksLost  atomic.Bool                   // bbolt panicked while holding its locks, so any further call would block
 	writeError atomic.Pointer[error]         // error of the latest write
-	damage     atomic.Pointer[error]         // damage found by a transaction; never cleared, because a later success may have used other pages
+	// damage is the damage that a transaction has found. It is never cleared, because a later success may have used
+	// other pages.
+	damage atomic.Pointer[error]
 }
 
 const damageRemedy = "check the disk and restart the node, which then repairs the file or reports how to replace it"
