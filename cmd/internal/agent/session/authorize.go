@@ -22,7 +22,7 @@ func (s *session) authorize(f *frame.FromClient) error {
 	case frame.TypeAudience:
 		return s.Rights.CheckQuery(f.Topic)
 	case frame.TypeJob:
-		return nil // Agent.Job checks them
+		return nil // Agent.Job checks the rights
 	case frame.TypeMaps:
 		return nil // its result has only the maps that the client may read
 	case frame.TypeHello, frame.TypeFlush, frame.TypeAnswer, frame.TypeReport, frame.TypeDrain, frame.TypeCancel:

@@ -22,7 +22,7 @@ type clientCall struct {
 	// These fields are for cancellation. Only the reading goroutine uses them.
 	cancel    context.CancelFunc
 	isStarted bool
-	attempt   *attempt // this call's attempt if isStarted; otherwise kept for reuse
+	attempt   *attempt // the fast-path attempt; kept for reuse while isStarted is false
 }
 
 // deliver starts sending a message. It returns an error if the message is rejected.
@@ -77,7 +77,7 @@ func (c *clientCall) runInLane(ctx context.Context, cancel context.CancelFunc, d
 	c.lanes.addJob(laneOf(d.Kind, d.Node), 0, func(*lane) {
 		switch {
 		case !claim():
-		case waiting.Acked: // it waits for handlers, which must not block the lane
+		case waiting.Acked: // an Acked publish waits for handlers, which must not block the lane
 			go c.run(ctx, cancel, *waiting)
 		case waiting.Kind == api.KindOutbox:
 			c.store(ctx, cancel, *waiting)
@@ -169,8 +169,8 @@ func (c *clientCall) stored(stored api.Stored) {
 	s.unlockAfterResult(isLast)
 }
 
-// unlockAfterResult unlocks and flushes the output. While other calls are open, it leaves the write to the output's
-// goroutine, because calls that share a lane or a disk write finish together, and their results can share one write.
+// unlockAfterResult unlocks and flushes the output. isLast means that no other call is open. Otherwise the write is
+// left to the output's goroutine, so that the results of calls that finish together share one write.
 func (s *session) unlockAfterResult(isLast bool) {
 	if !isLast {
 		s.out.unlockAndFlushSoon()

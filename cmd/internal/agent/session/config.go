@@ -25,7 +25,7 @@ type Config struct {
 	Log      *slog.Logger
 
 	Calls          int           // limit on concurrent calls
-	Window         int           // limit on the bytes of calls, and separately on those in lanes
+	Window         int           // byte limit for the bodies of open calls, and separately for queued messages
 	Timeout        time.Duration // default timeout of a message
 	HandlerTimeout time.Duration // default timeout of an answering listener
 
@@ -72,8 +72,8 @@ type FastPath interface {
 	// StartCall starts a send or request as unicast.Messenger.Start does. If it returns false, it has done nothing.
 	StartCall(ctx context.Context, c *unicast.Call, d *api.Delivery, timeout time.Duration, then unicast.Completion, b *flush.Batch) bool
 
-	// PublishQuiet and PushQuiet are like Deliver, for a message without options whose result is not needed. They do
-	// not retain body. If done is false, they have done nothing.
+	// PublishQuiet and PushQuiet are like Agent.Deliver, for a message without options whose result is not needed. They
+	// do not retain body. If done is false, they have done nothing.
 	PublishQuiet(ctx context.Context, topic string, h codec.Headers, body []byte) (done bool, err error)
 	PushQuiet(ctx context.Context, node, topic string, h codec.Headers, body []byte) (done bool, err error)
 
@@ -84,8 +84,8 @@ type FastPath interface {
 	// handler runs. It returns nil if the node is not shutting down, or has already stopped accepting messages.
 	ProlongHandler() (end func())
 
-	// SetFrozen records whether the client of a listener or subscriber has stopped responding. A frozen client gets
-	// no new messages, and keeps those that it has.
+	// SetFrozen records whether the client of a listener or subscriber has stopped responding. A frozen client gets no
+	// new messages, but keeps those already sent to it.
 	SetFrozen(listenerID string, frozen bool)
 }
 
@@ -111,8 +111,8 @@ type Conn interface {
 	// TryWrite writes as much as possible without blocking, which may be nothing.
 	TryWrite(b []byte) int
 
-	// End closes the connection gracefully after the last Write, because the agent is shutting down or the client
-	// sent a malformed frame.
+	// End closes the connection gracefully after the last Write. If stopping is set, the reason is the agent's
+	// shutdown. Otherwise the client sent a malformed frame.
 	End(stopping bool)
 	// Close closes the connection immediately, interrupting reads and writes.
 	io.Closer

@@ -34,7 +34,7 @@ type attemptState int
 const (
 	attemptIdle attemptState = iota // not started, or succeeded
 	attemptRunning
-	attemptHandedOver // it may outlive its call, so it is not reused
+	attemptHandedOver // adopted by the slow path; may outlive its call, so it is not reused
 )
 
 type outcome struct {
@@ -44,7 +44,8 @@ type outcome struct {
 
 var bodies = sync.Pool{New: func() any { return new([]byte) }}
 
-// mayStart reports whether f is a send or request that the server would pass to the agent unchanged.
+// mayStart reports whether f may take the fast path: it must be a send or request that the server would pass to the
+// agent unchanged.
 func (s *session) mayStart(f *frame.FromClient, timeout time.Duration) bool {
 	switch {
 	case s.FastPath == nil, f.Type != api.KindRequest && f.Type != api.KindSend:
@@ -110,7 +111,7 @@ func (a *attempt) giveUp() {
 	}
 }
 
-// handOverLocked continues the call on the slow path, unless it is there already.
+// handOverLocked moves the call to the slow path. Repeated calls have no effect.
 func (a *attempt) handOverLocked() {
 	if a.state == attemptHandedOver {
 		return

@@ -14,7 +14,9 @@ import (
 const (
 	heartbeatInterval = 3 * time.Second
 	frozenTicks       = 3
-	pingTicks         = 5 // between further pings, which keep a proxy from closing the connection and let it detect a vanished host
+	// pingTicks is the interval between further pings. They keep a proxy from closing the connection, and let the proxy
+	// detect a vanished client host.
+	pingTicks = 5
 )
 
 // readerState is what the goroutine that reads the client's frames is waiting for.
@@ -23,7 +25,7 @@ type readerState = int32
 const (
 	awaitsFrames readerState = iota
 	awaitsOutput             // the client has too much unread output
-	awaitsMemory             // for the lanes or a large frame, which is not the client's fault
+	awaitsMemory             // waiting for queue space or for memory, which is not the client's fault
 )
 
 // heartbeat detects a frozen client, so that the hub stops routing messages to it. It applies to clients that have
@@ -61,7 +63,7 @@ func (s *session) watchHeartbeat() {
 		writtenBefore := written
 		written = s.out.writtenBytes()
 		sawInput, reader := s.heartbeat.sawInput.Swap(false), s.heartbeat.reader.Load()
-		if reader == awaitsMemory && !s.IsLocal && ticks%pingTicks == 0 && written > pingedAt { // otherwise the client would consider the agent dead
+		if reader == awaitsMemory && !s.IsLocal && ticks%pingTicks == 0 && written > pingedAt { // ping, or the blocked client would consider the agent dead
 			pingedAt = written
 			s.send(frame.FromAgent{Type: frame.TypePing})
 		}

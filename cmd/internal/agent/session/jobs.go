@@ -15,8 +15,8 @@ type jobs struct {
 	mu    sync.Mutex
 	waits map[frame.Ref]context.CancelFunc
 
-	// largeSlot is a semaphore that allows one large result at a time, which limits the memory that a client that
-	// does not read can use.
+	// largeSlot is a semaphore that allows one large result at a time. It limits the memory used for a client that does
+	// not read.
 	largeSlot chan struct{}
 }
 
@@ -109,10 +109,10 @@ type jobCall struct {
 	*session
 	ref        frame.Ref
 	withResult bool
-	release    func() // frees its slot; idempotent; must precede the response
+	release    func() // frees the call's slot; idempotent; call it before responding
 }
 
-// run makes the call and sends its result. The caller sends the error.
+// run makes the call and sends its result. If it returns an error, the caller must send that instead.
 func (c *jobCall) run(ctx context.Context, asked api.JobCall) (err error) {
 	defer c.release()
 	defer c.recoverPanic(&err)
@@ -150,5 +150,5 @@ func (c *jobCall) sendLarge(id string) error {
 			return nil
 		}
 	}
-	return api.Stopping("", nil) // or the client has disconnected, and nobody reads this error
+	return api.Stopping("", nil) // the agent is stopping, or the client has disconnected
 }

@@ -12,9 +12,9 @@ import (
 	"github.com/parley-mesh/parley/internal/control/frame"
 )
 
-// lanes preserves the order of a session's messages where the protocol promises it. There is one lane for all
-// publishes, one per node for pushes, one per node for stored messages, and one per map. A slow node therefore blocks
-// no other.
+// lanes holds the queues that preserve the order of a session's messages, where the protocol promises it. There is one
+// lane for all publishes, one per node for pushes, one per node for stored messages, and one per map. A slow node
+// therefore blocks no other.
 //
 // Only the reading goroutine adds to the lanes. It blocks while they hold Config.Window bytes or their share of the
 // Memory, or while there are more lanes than Config.Calls.
@@ -25,12 +25,12 @@ type lanes struct {
 	freed  sync.Cond // uses mu
 	all    map[laneKey]*lane
 	bytes  int
-	memory share // accounts for bytes
+	memory share // charges bytes to the shared Memory
 
 	publishes *lane   // never removed from all, so its buffers are reused
-	kept      trimmer // trims the buffers of publishes
+	kept      trimmer // frees the idle buffers of the publishes lane
 
-	lost      int // quiet messages that failed after the client disconnected
+	lost      int // failed messages that could not be reported, because the client had disconnected
 	firstLoss error
 }
 
@@ -65,7 +65,7 @@ const (
 // A laneBatch is the items that a lane's goroutine takes in one step.
 type laneBatch struct {
 	items  []item
-	bodies []byte // concatenated bodies of the items that have no job
+	bodies []byte // concatenated bodies of the items whose job is nil
 }
 
 // capacity returns the size of t's buffers, in bytes.
@@ -74,7 +74,8 @@ func (t laneBatch) capacity() int {
 	return cap(t.items)*itemBytes + cap(t.bodies)
 }
 
-// An item is a job to call, or if job is nil, a quiet publish without options.
+// An item is an entry of a lane: a function to call or, if job is nil, a publish that has no options and needs no
+// result.
 type item struct {
 	job     func(*lane)
 	topic   string
@@ -92,7 +93,7 @@ func (ls *lanes) init(s *session) {
 	ls.all = map[laneKey]*lane{ls.publishes.key: ls.publishes}
 }
 
-// flush responds once the lanes that f covers have sent everything that is queued now.
+// flush handles a flush frame. It responds once the selected lanes have sent everything that is queued now.
 func (s *session) flush(f *frame.FromClient) error {
 	if f.Kind != api.KindPush && (f.Node != "" || f.Kind != "" && f.Kind != api.KindPublish) {
 		return usage(`a flush must have the kind "push" and a node, the kind "publish", or neither`)
@@ -105,8 +106,8 @@ func (s *session) flush(f *frame.FromClient) error {
 	return nil
 }
 
-// afterFlush calls then once the lanes that flush covers have sent everything that is queued now. An empty frame
-// covers all push and publish lanes.
+// afterFlush calls the function then once the lanes selected by the flush frame have sent everything that is queued
+// now. An empty frame selects all push and publish lanes.
 func (ls *lanes) afterFlush(flush *frame.FromClient, then func()) {
 	var left atomic.Int64
 	arrive := func(*lane) {
@@ -156,7 +157,7 @@ func (ls *lanes) addJob(key laneKey, size int, job func(*lane)) {
 	l.addLocked(item{job: job, size: size})
 }
 
-// addPublish queues a quiet publish without options.
+// addPublish queues a publish that has no options and needs no result.
 func (ls *lanes) addPublish(f *frame.FromClient, number uint64) error {
 	ls.mu.Lock()
 	defer ls.mu.Unlock()

@@ -22,9 +22,9 @@ const (
 	reviewInterval = time.Second
 )
 
-// A largePool limits the total memory of one kind of large frame when there are many remote clients. A budget alone
-// is not enough, because it never refuses an empty account, and so would allow a megabyte for each of thousands of
-// clients.
+// A largePool limits the total memory of one kind of large frame when there are many remote clients. A budget.Budget
+// alone is not enough, because it always admits a client's first frame. That would allow a megabyte for each of
+// thousands of clients.
 //
 // Frames get their reservations in arrival order. Stalled clients may keep half of the pool indefinitely. Stalled
 // clients beyond that are evicted when a frame cannot get a reservation.
@@ -32,7 +32,7 @@ type largePool struct {
 	limit int
 	seed  maphash.Seed
 	first chan struct{} // semaphore held by the frame at the head of the queue
-	freed chan struct{} // wakes that frame; buffered
+	freed chan struct{} // wakes the frame at the head of the queue; buffered
 
 	mu           sync.Mutex // acquired after output.mu and replyBuffer.mu
 	memory       budget.Account
@@ -63,7 +63,7 @@ type holder struct {
 	heartbeat    *heartbeat
 	began        time.Time
 	lastProgress atomic.Int64  // when the client last transferred bytes, as a time.Duration since began
-	hasJobs      atomic.Bool   // it has had a listener or subscription that answers
+	hasJobs      atomic.Bool   // the session has had a listener or subscription that answers messages
 	evicted      chan struct{} // signalled when the session must close; buffered
 }
 
@@ -89,7 +89,7 @@ func newLargePool(in *budget.Budget, limit int) *largePool {
 	}
 }
 
-// allocationFor describes the allocation for a borrowed body. The reservation will hold a copy.
+// allocationFor returns an allocation request for body. The pool copies body when it grants the request.
 func (r *largePool) allocationFor(body []byte) allocation {
 	return allocation{size: len(body), body: body, hash: maphash.Bytes(r.seed, body)}
 }
@@ -212,7 +212,6 @@ func (p *reservation) releaseLocked() {
 	}
 }
 
-// notify signals a buffered channel without blocking.
 func notify(c chan<- struct{}) {
 	select {
 	case c <- struct{}{}:

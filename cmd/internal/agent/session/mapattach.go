@@ -18,7 +18,8 @@ const (
 	entrySteps = 4
 )
 
-// maxGrace limits how long a resumed watch waits for other nodes to dial this one. It is enough for every profile.
+// maxGrace limits how long a resumed watch waits for other nodes to dial this one. It covers the redial interval of
+// every cluster.Profile.
 const maxGrace = 30 * time.Second
 
 func (s *session) attachMap(f *frame.FromClient) error {
@@ -104,7 +105,7 @@ func (u *mapUse) entries(ctx context.Context) iter.Seq2[api.MapEntry, error] {
 	return u.Watch(ctx, u.prefix)
 }
 
-// putEntry queues an entry, and waits until the window allows another.
+// putEntry queues an entry, and waits until flow control allows another.
 func (a *attachment) putEntry(ctx context.Context, u *mapUse, e api.MapEntry) error {
 	if e.Ready {
 		a.send(frame.FromAgent{Type: frame.TypeReady, Ref: a.ref})
@@ -154,7 +155,6 @@ func (w *entryWindow) noteAnswer() {
 
 func (w *entryWindow) isFull() bool { return w.seq >= w.answers.Load()+entrySteps }
 
-// await waits until another entry may be sent.
 func (w *entryWindow) await(ctx context.Context) error {
 	for w.isFull() {
 		select {
