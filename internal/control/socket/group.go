@@ -20,9 +20,9 @@ type Group struct {
 	id   int
 }
 
-// Modes of a socket with a Group, and of a directory that the agent manages for it. The directory's group is left
-// unchanged, because systemd resets it before each command of a unit. The directory is world-readable so that a
-// rejected user can see which group to join.
+// These are the modes of a group-accessible socket, and of the directory that the agent manages for it. The directory
+// is world-readable so that a rejected user can see which group to join. The agent does not set the directory's group,
+// because systemd resets that before each command of a unit.
 const (
 	groupSocketMode = 0o660
 	groupDirMode    = 0o755
@@ -80,8 +80,8 @@ func (g *Group) grant(path string) error {
 	return nil
 }
 
-// ClosedDir returns a parent directory whose mode prevents the socket's group from reaching the socket, or "". That
-// is not necessarily a mistake, because a container may mount the socket's directory directly.
+// ClosedDir returns a parent directory whose mode prevents the socket's group from reaching the socket, or "". Such a
+// directory is not necessarily a mistake, because a container may mount the socket's directory directly.
 func (s *Socket) ClosedDir() string {
 	g := s.home.group
 	if g == nil {

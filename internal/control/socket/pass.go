@@ -10,11 +10,11 @@ import (
 	"github.com/parley-mesh/parley/internal/net/underlay"
 )
 
-// A connection is passed to another process as its descriptor, attached to eight bytes:
-// underlay.Spliced.OnwardRoundTrip in nanoseconds, or notSpliced. The connection then no longer depends on the agent,
-// which may even restart.
+// A connection is passed to another process as its descriptor, so that it survives a restart of the agent. The
+// descriptor is attached to an eight-byte message, which holds underlay.Spliced.OnwardRoundTrip in nanoseconds, or
+// notSpliced.
 //
-// The receiver answers each descriptor with one byte, its receipt. The sender keeps its own copy open until then,
+// The receiver acknowledges each descriptor with one byte, the receipt. The sender keeps its own copy open until then,
 // because macOS can break a socket whose only descriptor is in transit.
 const (
 	passSize   = 8
@@ -33,8 +33,8 @@ func CanPass(conn net.Conn) bool {
 	return PassesDescriptors && tcp != nil
 }
 
-// Pass gives conn to the process at the other end of control, which calls [Take].
-// The caller still closes conn, after [AwaitReceipt].
+// Pass gives conn to the process at the other end of control, which calls [Take]. The caller must call [AwaitReceipt]
+// and then close conn.
 func Pass(control, conn net.Conn) error {
 	tcp, onward := unwrap(conn)
 	unix, ok := control.(*net.UnixConn)

@@ -19,11 +19,11 @@ import (
 
 // Socket is an agent's control socket, together with its lock file and the gateway's token file.
 type Socket struct {
-	Path string // where Listen created it; see Current
+	Path string // the original path; see Current
 
 	mu    sync.Mutex
 	home  binding
-	spare binding // bound if home cannot be restored; see sparePath
+	spare binding // fallback for when home cannot be restored; see sparePath
 	token string  // empty if there is no token file
 }
 
@@ -102,8 +102,8 @@ func tokenPath(socket string) string { return strings.TrimSuffix(socket, suffix)
 
 func lockPath(socket string) string { return socket + ".lock" }
 
-// Restore recreates any missing files, and returns the listener if it had to create a new one. A spare socket stays
-// bound after the original path is restored, because clients may be using its path.
+// Restore recreates any missing files, and returns the listener if it had to create a new one. A fallback socket stays
+// bound after the original is restored, because clients may still use the fallback path.
 func (s *Socket) Restore() (net.Listener, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -137,7 +137,7 @@ func (b *binding) restore(token string) (l net.Listener, err error) {
 	return l, err
 }
 
-// openToGroup grants the group access to the socket, initially and again if its mode or group has been changed.
+// openToGroup grants the group access to the socket, unless it already has access.
 func (b *binding) openToGroup() error {
 	if b.group == nil || b.group.hasAccess(b.path) {
 		return nil
@@ -240,7 +240,7 @@ func listenUnix(path string) (net.Listener, error) {
 		_ = l.Close()
 		return nil, fmt.Errorf("control socket: %w", err)
 	}
-	l.(*net.UnixListener).SetUnlinkOnClose(false) // see unbind
+	l.(*net.UnixListener).SetUnlinkOnClose(false) // unbind removes the file, but only while it holds the lock
 	return l, nil
 }
 

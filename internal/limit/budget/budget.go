@@ -4,9 +4,9 @@
 // account thus gets at most half, and n greedy accounts get 1/(n+1) each (the dynamic thresholds of Choudhury and
 // Hahne, 1998). A peer that reads nothing can therefore never take all the memory.
 //
-// An empty account is never refused, so every owner makes progress. An owner that is refused already holds some
-// bytes, and can wait for its own items to drain instead of depending on a wake-up from another owner. The budget is
-// exceeded by at most one item per account.
+// An empty account is never refused, so every queue or window makes progress. A refused one already holds some bytes,
+// and can wait for its own items to drain without being woken by another. The budget is exceeded by at most one item
+// per account.
 package budget
 
 import "sync/atomic"
@@ -23,8 +23,8 @@ type Budget struct {
 
 func New(limit int) *Budget { return &Budget{limit: int64(limit)} }
 
-// Part returns a sub-budget of limit bytes. Its accounts are charged to both budgets, and are limited by what is free
-// in each. Owners of one kind therefore leave the rest of b to the others, however many they are.
+// Part returns a sub-budget of limit bytes, which caps the total memory of one kind of queue. Its accounts are charged
+// to both budgets, and are limited by what is free in each.
 func (b *Budget) Part(limit int) *Budget { return &Budget{limit: int64(limit), whole: b} }
 
 func (b *Budget) free() int64 {

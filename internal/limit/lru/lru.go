@@ -6,8 +6,9 @@ import (
 	"sync"
 )
 
-// Map approximates an LRU cache with two generations. Used keys go into the young generation. When that has size keys,
-// it replaces the old one. A Map therefore holds the last size keys that were used, and at most twice as many.
+// Map approximates an LRU cache with two generations. Used keys go into the young generation, which replaces the old
+// generation when it reaches size keys. A Map therefore holds at least the last size keys that were used, and at most
+// twice as many.
 //
 // The zero value is empty. Every call must pass the same size. A Map is not safe for concurrent use.
 type Map[K comparable, V any] struct {

@@ -4,7 +4,7 @@ import "time"
 
 const (
 	serviceGain = 16 // number of calls over which the service time is averaged
-	deviations  = 8  // covers about 99% of the calls of a long-tailed handler
+	deviations  = 8  // the mean plus this many deviations covers about 99% of long-tailed calls
 	maxTopics   = 64
 )
 
@@ -23,7 +23,8 @@ func (e *estimate) add(took time.Duration, now time.Time) {
 	e.measuredAt = now
 }
 
-// addTimeout records that a call needed more than took. The mean stays as it is, because the handler may hang.
+// addTimeout records that a call needed more than took. It raises only the deviation, because a hung handler would
+// distort the mean.
 func (e *estimate) addTimeout(took time.Duration, now time.Time) {
 	e.deviation = max(e.deviation, (took+took/4-e.mean)/deviations)
 	e.measuredAt = now

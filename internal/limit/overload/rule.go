@@ -4,7 +4,7 @@
 // queues stay FIFO, which keeps every ordering and starves no call, but each waiting call has a cutoff. A call that has
 // not started by its cutoff is shed: it is rejected before its handler runs, so it is safe to retry.
 //
-// The cutoff depends on the evidence of overload:
+// The cutoff depends on recent losses, which are calls that were shed, or that timed out after queueing:
 //
 //   - Normally it is the call's deadline.
 //   - If the queue has recently lost a call with a similar timeout, the cutoff leaves the time that even a fast call
@@ -29,13 +29,13 @@ const (
 	ongoingTimeouts = 5  // losses are ongoing until there has been none for this many timeouts
 	lossGain        = 64 // number of calls over which losses are averaged
 
-	// Calls faster than fastCall are sampled one in fastSampling, because measuring every call would slow the fastest
-	// handlers by several percent.
+	// If calls average less than fastCall, only one in fastSampling is measured, because measuring every call would
+	// slow the fastest handlers by several percent.
 	fastCall     = time.Millisecond
 	fastSampling = 16
 
-	// A call may always wait for at least 1/minSlackShare of its slack and 1/minTimeoutShare of its timeout. Without
-	// a queue, slots would be idle between arrivals.
+	// A call may always wait for 1/minSlackShare of its slack (its timeout minus the mean service time), and for
+	// 1/minTimeoutShare of its timeout. Otherwise slots would be idle between arrivals.
 	minSlackShare   = 3
 	minTimeoutShare = 16
 )
@@ -49,18 +49,18 @@ type Rule struct {
 	service estimates
 
 	waiting  int
-	epoch    time.Time     // the arrival of the call that last found the queue empty
+	epoch    time.Time     // when a call last arrived at an empty queue
 	arrivals time.Duration // sum of the waiting calls' arrival times, relative to epoch
 
 	lostAt      time.Time
 	lostTimeout time.Duration // timeout of the call that was lost at lostAt
 
-	// loss is a moving average since epoch, in which a lost call counts as its timeout and a started call as 0.
-	// Divided by a timeout, it gives the fraction of lost calls, with little weight for callers that have shorter
-	// timeouts.
+	// loss estimates the fraction of lost calls, multiplied by their timeout. It is a moving average since epoch, in
+	// which a lost call counts as its timeout and a started call as 0. Calls with short timeouts thus have little
+	// weight.
 	loss time.Duration
 
-	lateStartAt time.Time // see ObserveTimeout
+	lateStartAt time.Time // when a call last timed out because it started too late; see ObserveTimeout
 }
 
 // WantsSample reports whether the caller should measure a call and pass it to Observe.
@@ -82,7 +82,7 @@ func (r *Rule) Usual(topic string) time.Duration {
 
 func (r *Rule) usualLocked(topic string) time.Duration { return r.service.of(topic).plus(2) }
 
-// ObserveTimeout records that a call which had waited on another node timed out after running for took.
+// ObserveTimeout records that a call which had queued at its sender timed out after running for took.
 func (r *Rule) ObserveTimeout(topic string, took time.Duration, now time.Time) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -91,8 +91,8 @@ func (r *Rule) ObserveTimeout(topic string, took time.Duration, now time.Time) {
 	}
 }
 
-// IsTooLate reports whether to shed a call that has waited on another node. A sender with few calls learns of an overload
-// only slowly, so the receiver checks the remaining time once it has seen such a call start too late.
+// IsTooLate reports whether to shed a call that has queued at its sender. left is the time until its deadline. A sender
+// with few calls is slow to detect overload, so the receiver makes this check after it has seen a call start too late.
 func (r *Rule) IsTooLate(topic string, left time.Duration, now time.Time) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -108,14 +108,15 @@ func (r *Rule) noteLossLocked(timeout time.Duration, now time.Time) {
 	}
 }
 
-// maxWaitLocked returns how long w may wait if newer calls are also waiting (contested), and how long if not (alone).
+// maxWaitLocked returns how long w may wait. contested applies if newer calls are also waiting, and alone otherwise.
 func (r *Rule) maxWaitLocked(w *Wait, now time.Time) (contested, alone time.Duration) {
 	e, timeout, sinceLoss := r.service.of(w.topic), w.timeout, now.Sub(r.lostAt)
 	switch {
 	case timeout/2 > r.lostTimeout || sinceLoss > retention+timeout:
 		return timeout, timeout
 	case e.mean >= timeout || now.Sub(e.measuredAt)-e.mean > retention+timeout:
-		// The estimate is for other work, or outdated. It could shed every call, and would then never be corrected.
+		// Ignore an estimate that is outdated or exceeds the timeout. It could shed every call, and would then never be
+		// corrected.
 		return timeout, timeout
 	}
 	slack := timeout - e.mean
