@@ -63,7 +63,8 @@ func (s *session) watchHeartbeat() {
 		writtenBefore := written
 		written = s.out.writtenBytes()
 		sawInput, reader := s.heartbeat.sawInput.Swap(false), s.heartbeat.reader.Load()
-		if reader == awaitsMemory && !s.IsLocal && ticks%pingTicks == 0 && written > pingedAt { // ping, or the blocked client would consider the agent dead
+		// Ping a client whose frames are blocked, or it would consider the agent dead.
+		if reader == awaitsMemory && !s.IsLocal && ticks%pingTicks == 0 && written > pingedAt {
 			pingedAt = written
 			s.send(frame.FromAgent{Type: frame.TypePing})
 		}

@@ -30,7 +30,6 @@ type mapUse struct {
 
 func (s *session) mayReadMap(name string) bool { return s.Rights.CheckReadMap(name) == nil }
 
-// describeMaps responds with the maps that the client may read.
 func (s *session) describeMaps(f *frame.FromClient) error {
 	visible := slices.DeleteFunc(s.Maps.Describe(), func(m api.MapInfo) bool { return !s.mayReadMap(m.Name) })
 	s.send(frame.FromAgent{Type: frame.TypeResult, Ref: f.Ref, Maps: visible})
@@ -64,8 +63,8 @@ func (s *session) checkMapUse(f *frame.FromClient) (*mapUse, error) {
 	return u, err
 }
 
-// awaitMap calls then exactly once: in the map's lane when the map is ready, or with an error on a timeout or
-// cancellation. size is the memory that the waiting frame holds beyond what s.calls has already counted.
+// awaitMap calls the function then exactly once. The call happens in the map's lane when the map is ready, or earlier
+// with an error on a timeout or cancellation. size is the frame's memory that s.calls has not counted.
 func (s *session) awaitMap(ctx context.Context, u *mapUse, size int, then func(api.MapState, error)) {
 	waiting, cancel := context.WithTimeout(ctx, u.timeout)
 	late := func() error {
@@ -92,7 +91,6 @@ func (u *mapUse) await(ctx context.Context) (api.MapState, error) {
 	return u.AwaitStart(ctx, u.timeout)
 }
 
-// callMap starts a get, set or delete.
 func (s *session) callMap(f *frame.FromClient) error {
 	u, err := s.checkMapUse(f)
 	if err != nil {

@@ -18,9 +18,9 @@ type Memory struct {
 	replies replyBuffer
 
 	remote        atomic.Int64 // number of remote sessions; see admission.go
-	arriving      *largePool   // part of bodies; see upload.go
-	reserved      *largePool   // part of bodies; see upload.go
-	largeMessages *largePool   // part of frames
+	arriving      *largePool   // for large incoming frames; part of bodies
+	reserved      *largePool   // fallback when arriving is full; part of bodies
+	largeMessages *largePool   // for large outgoing frames; part of frames
 }
 
 func NewMemory(node *budget.Budget) *Memory {
@@ -36,8 +36,8 @@ func NewMemory(node *budget.Budget) *Memory {
 	}
 }
 
-// A share charges one buffer of a session to a budget. The first free bytes are not charged, so a client that keeps
-// up never touches the shared counters. The buffer's lock guards the share.
+// A share charges one buffer of a session to a budget. Only the bytes beyond the free field are charged, so a client
+// that keeps up never touches the shared counters. The buffer's lock guards the share.
 type share struct {
 	account budget.Account
 	free    int
@@ -45,12 +45,10 @@ type share struct {
 
 func newShare(of *budget.Budget) share { return share{of.Account(0), assuredBytes} }
 
-// allows reports whether the buffer may grow to size bytes.
 func (s *share) allows(size int) bool {
 	return size <= s.free || s.account.Fits(size-s.free-s.account.Held())
 }
 
-// set records that the buffer has size bytes.
 func (s *share) set(size int) {
 	switch change := max(size-s.free, 0) - s.account.Held(); {
 	case change > 0:

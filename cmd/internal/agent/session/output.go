@@ -8,9 +8,9 @@ import (
 
 // Limits on the bytes that a client has not read. The effective limits are lower while Memory is nearly exhausted.
 const (
-	messageBacklog = 1 << 20  // beyond it, messages wait in the queues of their listeners, and replies are parked
-	readBacklog    = 8 << 20  // beyond it, the client's frames wait in the connection
-	replyBacklog   = 64 << 20 // beyond it, replies are dropped
+	messageBacklog = 1 << 20  // above this, messages stay in their listeners' queues, and replies are parked
+	readBacklog    = 8 << 20  // above this, the session stops reading the client's frames
+	replyBacklog   = 64 << 20 // above this, replies are dropped
 )
 
 // keptBuffer is the largest capacity, in bytes, of a buffer that is reused.
@@ -44,7 +44,7 @@ type output struct {
 
 	large       []*largeFrame // written before buf, oldest first
 	largeBytes  int           // size of the bodies in large
-	beforeLarge int           // size of the other frames queued between them
+	beforeLarge int           // total size of the before fields in large
 }
 
 func newOutput(conn Conn, m *Memory) *output {
@@ -116,7 +116,6 @@ func (o *output) lockWhenSpace(ctx context.Context, limit int) error {
 	return err
 }
 
-// awaitSpace waits until fewer than limit bytes are unread.
 func (o *output) awaitSpace(limit int) error {
 	if err := o.lockWhenSpace(context.Background(), limit); err != nil {
 		return err
@@ -157,7 +156,7 @@ func (o *output) wakeWaiters() {
 	o.drained.Broadcast()
 }
 
-// Flush writes as much as possible without blocking, and leaves the rest to run.
+// Flush writes as much as possible without blocking, and leaves the rest to the writer goroutine.
 func (o *output) Flush() {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -178,7 +177,7 @@ func (o *output) Flush() {
 	o.wakeWriter()
 }
 
-// flushSoon leaves the write to run, which lets frames that follow closely share it.
+// flushSoon leaves the write to the writer goroutine, so that frames queued soon afterwards share it.
 func (o *output) flushSoon() {
 	o.mu.Lock()
 	o.unlockAndFlushSoon()
@@ -194,7 +193,6 @@ func (o *output) unlockAndFlushSoon() {
 
 func (o *output) wakeWriter() { notify(o.wake) }
 
-// takeLocked moves the next bytes to write into o.taken.
 func (o *output) takeLocked() {
 	o.unparkLocked()
 	if len(o.large) > 0 {

@@ -10,7 +10,7 @@ const poolIdleTime = time.Second
 // goroutinePool runs tasks concurrently on reused goroutines. Storing a message needs a deep stack, which a new
 // goroutine would have to grow each time. The session's limit on calls bounds the number of tasks.
 type goroutinePool struct {
-	tasks   chan func() // unbuffered, so only an idle goroutine takes one
+	tasks   chan func() // unbuffered, so only an idle goroutine takes a task
 	members sync.WaitGroup
 }
 
@@ -23,7 +23,6 @@ func (p *goroutinePool) run(task func()) {
 	}
 }
 
-// serve runs task and then further tasks, until it has been idle for poolIdleTime or the pool is closed.
 func (p *goroutinePool) serve(task func()) {
 	defer p.members.Done()
 	idle := time.NewTimer(poolIdleTime)

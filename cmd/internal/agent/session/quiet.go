@@ -23,7 +23,7 @@ func (s *session) deliverQuiet(f *frame.FromClient) error {
 	if err := s.work.begin(); err != nil {
 		return err
 	}
-	defer s.work.done() // by then the lane itself is counted
+	defer s.work.done() // addJob registers the lane in s.work before this runs
 	d.Body = bytes.Clone(d.Body)
 	read := time.Now()
 	s.lanes.addJob(laneOf(d.Kind, d.Node), len(d.Body), func(l *lane) {
@@ -36,8 +36,9 @@ func (s *session) deliverQuiet(f *frame.FromClient) error {
 	return nil
 }
 
-// push sends a quiet push. Its timeout normally starts when it reaches the head of the lane, but time spent in a
-// stuck lane counts too. Otherwise a window of pushes for an unresponsive node would time out one by one, for hours.
+// push sends a quiet push. Its timeout normally starts when it reaches the head of the lane. After an earlier push has
+// timed out, time spent in the lane counts too. Otherwise the pushes queued for an unresponsive node would time out one
+// by one, for hours.
 func (l *lane) push(d *api.Delivery, read time.Time, timeout time.Duration, number uint64) {
 	start := time.Now()
 	if !l.stuckSince.IsZero() {
@@ -107,8 +108,8 @@ func (l *sharedLimit) stop() {
 	}
 }
 
-// waitsForLink reports whether a push failed only because its low-bandwidth link is saturated. Such a push is
-// retried, because queue space is freed in large steps, which on such a link can be further apart than any timeout.
+// waitsForLink reports whether a push should be retried because it failed only on a saturated link. Queue space is
+// freed in large steps, which on a low-bandwidth link can be further apart than any timeout.
 func (s *session) waitsForLink(d *api.Delivery, err error) bool {
 	f, ok := errors.AsType[*api.Fault](err)
 	return ok && d.Kind == api.KindPush && f.Code == api.CodeBusy && f.Outcome == api.NotDelivered && s.Agent.LinkIsFull(d.Node)

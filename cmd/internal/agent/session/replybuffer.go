@@ -18,12 +18,12 @@ const smallReply = 256
 // Unlike a message, a reply cannot wait at its sender. When the buffer is full, the client that has gone longest
 // without reading loses its replies, so frozen clients do not affect the others.
 type replyBuffer struct {
-	large *largePool // large replies being written to remote clients; they count against the limit of memory
+	large *largePool // large replies being written to remote clients; they share the limit of the memory field
 
 	mu       sync.Mutex // acquired after output.mu
 	memory   budget.Account
 	clock    uint64
-	lastRead map[*output]uint64 // per output with parked replies, the clock when it last read one or parked its first
+	lastRead map[*output]uint64 // for each output with parked replies, the clock value at its last progress
 }
 
 // A parkedReply is the result of a request that waits outside the output buffer, where it can still be dropped.
@@ -85,8 +85,8 @@ func (o *output) tryPark(r parkedReply) (loser *output) {
 	return nil
 }
 
-// dropParked replaces a parked reply with the fault for its loss, unless the client has just read the last one. It
-// does so atomically, because a goodbye frame in between would tell the client that the request was never started.
+// dropParked replaces the oldest parked reply, if any, with a fault that reports its loss. It does so atomically,
+// because a goodbye frame in between would tell the client that the request was never started.
 func (o *output) dropParked() {
 	o.lock()
 	defer o.unlockAndFlushSoon()
@@ -98,7 +98,7 @@ func (o *output) dropParked() {
 // unparkLocked moves parked replies into the buffer. It moves at least one, so that other frames cannot starve them.
 func (o *output) unparkLocked() {
 	if len(o.large) > 0 && o.large[0].pieces.HasStarted() {
-		return // the buffer would grow with each piece
+		return // wait for the large frame to finish, or buf would grow with each of its pieces
 	}
 	for moved := 0; len(o.parked) > 0 && moved < assuredBytes && !o.hasLargeReplyLocked(); {
 		o.replyBuffer.noteRead(o)

@@ -36,7 +36,7 @@ type session struct {
 	answersPings bool
 	answersMarks bool
 	isUnordered  bool
-	wantsGoodbye atomic.Bool // stop reads it while the first frame may be arriving
+	wantsGoodbye atomic.Bool // atomic, because stop may read it while the first frame is being handled
 
 	// Only the reading goroutine uses these.
 	begun  bool // a frame has been read
@@ -50,7 +50,7 @@ type session struct {
 	attachments attachments
 
 	abandoning sync.Once
-	unwritten  map[frame.Ref]int // see Abandon
+	unwritten  map[frame.Ref]int // result of output.abandon
 
 	heartbeat     heartbeat
 	holder        *holder
@@ -102,7 +102,7 @@ func Serve(ctx context.Context, conn Conn, cfg Config) {
 	broken := s.read()
 	s.batch.Flush()
 	cancel()
-	s.calls.cancel(func(c *clientCall) bool { return c.isStarted }) // an attempt with a key does not watch ctx
+	s.calls.cancel(func(c *clientCall) bool { return c.isStarted }) // fast-path calls with an idempotency key ignore ctx
 	if broken != nil {
 		s.send(frame.FromAgent{Type: frame.TypeFault, Error: s.fault(broken, false)})
 		s.end(false)
@@ -145,14 +145,13 @@ func (s *session) read() (broken error) {
 		}
 		s.begun = true
 		if s.mustConserveMemory() {
-			f = frame.FromClient{} // its body refers to the buffer
+			f = frame.FromClient{} // drop the reference to the buffer before trimming it
 			source.Trim()
 		}
 		s.endUpload()
 	}
 }
 
-// recoverPanic prevents a panic in one session from crashing the agent.
 func (s *session) recoverPanic(err *error) {
 	if p := recover(); p != nil {
 		s.Log.Error("a session panicked", "panic", p, "stack", string(debug.Stack()))
@@ -291,7 +290,7 @@ func (s *session) sendGoodbye() {
 		return
 	}
 	s.send(frame.FromAgent{Type: frame.TypeGoodbye})
-	// Some runtimes discard their unread input when a write fails, so the connection stays open for a moment.
+	// Keep the connection open for a moment, because some client runtimes discard unread input when a write fails.
 	await.Sleep(s.ctx, goodbyeTimeout)
 }
 

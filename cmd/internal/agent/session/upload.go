@@ -12,16 +12,16 @@ import (
 // Memory.arriving grows as its bytes arrive. Slow frames may fill only half of that pool, so that the rest is
 // available to fast ones.
 //
-// Unfinished frames could fill that pool and deadlock. A frame that cannot grow therefore also queues for
+// Unfinished frames could fill Memory.arriving and deadlock. A frame that cannot grow there also queues for
 // Memory.reserved, where each reservation covers a whole frame.
 
 const (
 	slowTime  = time.Second // a frame that takes longer counts as slow
-	quickRate = 256 << 10   // bytes per second
+	quickRate = 256 << 10   // minimum rate of a fast frame, in bytes per second
 )
 
-// quartersFor returns how many quarters of Memory.arriving a frame may fill, given that its first has bytes took the
-// time took.
+// quartersFor returns how many quarters of Memory.arriving a frame may fill. The arguments are the bytes received so
+// far and the time that they took.
 func quartersFor(has int, took time.Duration) int {
 	switch {
 	case took > slowTime:
@@ -35,7 +35,7 @@ func quartersFor(has int, took time.Duration) int {
 type upload struct {
 	reservation *reservation // nil if the frame needs none
 	began       time.Time    // start time, advanced by time spent waiting for memory; zero before the first bytes
-	quarters    int          // minimum of quartersFor so far, because bytes that accumulate during a wait look fast
+	quarters    int          // lowest quartersFor so far, because data buffered during a wait would make the frame look fast
 }
 
 // admit is the frame.Gate of a remote client.
@@ -90,16 +90,15 @@ func (s *session) growUpload(has, size, most int) {
 	s.holder.noteProgress()
 }
 
-// endUpload releases the reservation of the last frame.
 func (s *session) endUpload() {
 	if p := s.upload.reservation; p != nil {
-		s.lanes.awaitBudget() // empty lanes accept any message, so keep the reservation until the budget covers it
+		s.lanes.awaitBudget() // lanes can exceed their budget, so keep the reservation until they are within it
 		p.release()
 	}
 	s.upload = upload{}
 }
 
-// A growth is a request to grow a reservation to size bytes, for a frame of at most most bytes.
+// A growth is a request to grow a reservation to size bytes. most is the largest size that its frame can reach.
 type growth struct {
 	reservation *reservation
 	size, most  int
