@@ -39,7 +39,7 @@ func openPorts(cfg Config) (p ports, err error) {
 	return p, nil
 }
 
-// close is only for ports that are not being served yet.
+// close releases the ports. Use it only before they are served.
 func (p ports) close() {
 	p.monitor.Close()
 	if p.gateway != nil {

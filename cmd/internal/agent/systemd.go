@@ -65,7 +65,7 @@ func statusLine(text string) string { return fmt.Sprintf("STATUS=%.900s", displa
 // one.
 func (s *supervisor) report(state string) bool { return s.reportWith(state, statusLine("")) }
 
-// reportWith is like report, but sends assignment along with the state.
+// reportWith is like report, but also sends assignment, an sd_notify variable of the form NAME=VALUE.
 func (s *supervisor) reportWith(state, assignment string) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -87,7 +87,8 @@ func (cfg TemporaryConfig) locate(ctx context.Context) (seeds []string, bind, ad
 	if cfg.Proxy != "" { // behind a proxy, the host may be unable to resolve or route to the seeds
 		return seeds, "0.0.0.0:0", "", nil
 	}
-	if cfg.Security != nil { // a DNS timeout must leave time for the remembered members; the join resolves the seeds again
+	// Limit the time for DNS, so that the join can still try the remembered members. It resolves the seeds again.
+	if cfg.Security != nil {
 		var cancel context.CancelFunc
 		ctx, cancel = await.Share(ctx, 0.3)
 		defer cancel()
@@ -100,7 +101,7 @@ func (cfg TemporaryConfig) locate(ctx context.Context) (seeds []string, bind, ad
 const maxDiscovered = 8
 
 // discover expands each discovery source among the seeds to at most maxDiscovered addresses. A temporary node needs
-// them in order to choose its local address.
+// those addresses in order to choose its own.
 func (cfg TemporaryConfig) discover(ctx context.Context) (seeds []string, err error) {
 	for _, seed := range cfg.Seeds {
 		found := []string{seed}
@@ -203,7 +204,7 @@ func (c *Temporary) flushPublished(ctx context.Context, topic string, dropped ui
 		api.Advise("use %s to list them", api.OptionAcked), err)
 }
 
-// Members is Node.Members, including the members that were down before this node joined.
+// Members is like Node.Members, but also lists the members that were down before this node joined.
 func (c *Temporary) Members(ctx context.Context) ([]api.Member, error) {
 	c.awaitTarget(ctx, "*")
 	return c.Node.Members(ctx)

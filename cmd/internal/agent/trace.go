@@ -35,7 +35,7 @@ func (t *tracer) step(name, detail string, err error) {
 		detail = "no direct connection, relayed through " + detail
 	case "connect":
 		detail, err = hostOf(detail), causeOf(err)
-	case "way": // the route is more informative than the previous step's advertised address
+	case "way": // replace the previous step's address with the route, which is more informative
 		t.steps[len(t.steps)-1].Detail = detail
 		return
 	}

@@ -18,9 +18,8 @@ const peekTimeout = time.Second
 
 func (n *Node) tracker() wiring.LeafTracker { return wiring.LeafTrackerOf(n.Cluster) }
 
-// trackAll makes the member list include all nodes until release is called. The caller must call release even after
-// an error. It is not an error if a leaf without a home lists only the nodes it already knows; see
-// wiring.LeafTracker.IsCutOff.
+// trackAll makes the member list include all nodes until release is called. The caller must call release even after an
+// error. On a leaf without a home the list stays partial, which is not an error; see wiring.LeafTracker.IsCutOff.
 func (n *Node) trackAll(ctx context.Context) (release func(), err error) {
 	release = n.tracker().Track("")
 	err = n.tracker().AwaitTracked(ctx, "")
@@ -47,7 +46,7 @@ func (n *Node) awaitTarget(ctx context.Context, target string) {
 	}
 }
 
-// peekAtTarget is like awaitTarget with a short timeout, for operations that must work without the homes.
+// peekAtTarget is like awaitTarget with a short timeout, for operations that must work while no home is reachable.
 func (n *Node) peekAtTarget(ctx context.Context, target string) {
 	ctx, cancel := context.WithTimeout(ctx, peekTimeout)
 	defer cancel()
@@ -63,7 +62,8 @@ func (n *Node) countNodes(ctx context.Context) api.MemberCounts {
 	if !ok {
 		return listed
 	}
-	// The home may not know this node yet. Any failed nodes that only the home lists are leaves.
+	// Use the larger counts, because the home may not know this node yet. Failed nodes that only the home lists are
+	// leaves, so they count as away.
 	failed := max(all.Failed, listed.Failed)
 	return api.MemberCounts{Alive: max(all.Alive, listed.Alive), Left: all.Left, Failed: failed, Away: listed.Away + failed - listed.Failed}
 }

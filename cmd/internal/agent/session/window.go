@@ -21,7 +21,7 @@ type calls struct {
 
 // openCall registers a call with a body of size bytes, if the window allows it. The caller must complete the call.
 func (s *session) openCall(ref frame.Ref, kind string, size int) (*clientCall, error) {
-	if kind == frame.TypeFlush { // allowed during a shutdown, because it reports on accepted messages
+	if kind == frame.TypeFlush { // a flush is allowed during a shutdown, because it only waits for accepted messages
 		s.work.extend()
 	} else if err := s.work.begin(); err != nil {
 		return nil, err

@@ -48,7 +48,6 @@ func (w *work) close() {
 	w.closed = true
 }
 
-// await waits until no work is left.
 func (w *work) await() {
 	w.mu.Lock()
 	if w.count == 0 {

@@ -65,7 +65,7 @@ type Handler struct {
 
 	mu          sync.Mutex
 	state       api.EventHandlerState
-	tryingSince time.Time // the start of the first run after the last success; zero if there was none
+	tryingSince time.Time // start of the first run since the last success; zero if no run has started since
 }
 
 func New(cfg Config) *Handler { return &Handler{cfg: cfg} }
@@ -82,8 +82,8 @@ func (h *Handler) State() api.EventHandlerState {
 	return state
 }
 
-// isFailingLocked reports whether the command keeps failing or hangs. Until a retry has also failed, the command may
-// just be slow, so it is allowed a full timeout.
+// isFailingLocked reports whether the command keeps failing or hangs. Until two runs in a row have failed, it allows a
+// full timeout, because the command may just be slow.
 func (h *Handler) isFailingLocked() bool {
 	allowed := max(h.cfg.Timeout, DefaultTimeout)
 	if h.state.FailedInARow > 1 {
@@ -94,7 +94,6 @@ func (h *Handler) isFailingLocked() bool {
 
 func (h *Handler) Done() bool { return h.cfg.Limit > 0 && h.State().Runs >= h.cfg.Limit }
 
-// errStreamEnded is returned if a Source closes its events without an error.
 var errStreamEnded = api.AgentGone("", "the agent has stopped reporting events", nil)
 
 // Serve calls run for the current members of source, and then for its events. It returns nil when ctx is cancelled
@@ -110,7 +109,7 @@ func (h *Handler) Serve(ctx context.Context, source Source, run RunFunc) error {
 	w := watcher{source: source, queue: &h.queue}
 	err := source.AwaitJoin(session)
 	if err == nil {
-		// The quiet period leaves time to notice that the snapshot came from an agent that has just stopped.
+		// Delay the first run, in case the snapshot comes from an agent that has just stopped.
 		h.queue.restartDelay()
 		err = w.resync(session)
 	}
@@ -130,7 +129,6 @@ func (h *Handler) Serve(ctx context.Context, source Source, run RunFunc) error {
 	return err
 }
 
-// runBatches runs the command for each batch until ctx is cancelled or the limit is reached.
 func (h *Handler) runBatches(ctx context.Context, run RunFunc) {
 	backoff := runner.Backoff()
 	for !h.Done() {
@@ -168,7 +166,8 @@ func (h *Handler) update(change func(*api.EventHandlerState)) {
 	change(&h.state)
 }
 
-// runWithDrain calls run with a context that is cancelled together with ctx, or drainTime later after runner.ErrDrain.
+// runWithDrain calls run with a context that is cancelled when ctx is. If the cause is runner.ErrDrain, the
+// cancellation is delayed by drainTime.
 func runWithDrain(ctx context.Context, run RunFunc, input []byte) error {
 	running, stop := context.WithCancelCause(context.WithoutCancel(ctx))
 	defer stop(nil)
