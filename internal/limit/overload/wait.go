@@ -36,8 +36,8 @@ type Wait struct {
 // Enqueue starts tracking a waiting call. It returns nil if the call has no deadline.
 //
 // The wait lasts until Start returns true, or until Leave or Cancel is called. If the cutoff precedes the deadline,
-// expire is called at the cutoff in a separate goroutine. It should lock the queue, and remove the call if it
-// [Wait.IsWaiting]. The queue must watch the deadline itself.
+// expire is called at the cutoff in a separate goroutine. expire should lock the queue, and remove the call if
+// [Wait.IsWaiting] is true. The queue must watch the deadline itself.
 func (r *Rule) Enqueue(topic string, arrived time.Time, deadline Deadline, expire func(*Wait)) *Wait {
 	if deadline.At.IsZero() {
 		return nil
@@ -79,7 +79,7 @@ func (w *Wait) reachedCutoff() bool {
 	return left <= 0
 }
 
-// timeLeftLocked returns the time until the cutoff. A call that has been late stays late.
+// timeLeftLocked returns the time until the cutoff. Once passed, a cutoff is never extended.
 func (w *Wait) timeLeftLocked(now time.Time) time.Duration {
 	if w.isLate {
 		return 0
@@ -114,8 +114,8 @@ func (w *Wait) Start(now time.Time) bool {
 	return true
 }
 
-// Leave removes a call that has not started, and returns the cause for its error. The argument is the cause of the call's
-// context, or ErrShed after expire or a failed Start. The result matches ErrShed if the call has run out of time.
+// Leave removes a call that has not started, and returns the error to report. Pass the cause of the call's context, or
+// ErrShed after expire or a failed Start. The result matches ErrShed if the call has run out of time.
 func (w *Wait) Leave(cause error) error {
 	if !w.IsWaiting() {
 		return cause
@@ -134,7 +134,7 @@ func (w *Wait) Leave(cause error) error {
 	return fmt.Errorf("%w: %w", ErrShed, cause)
 }
 
-// Cancel removes a call for a reason that has nothing to do with load. It does nothing if the wait is over.
+// Cancel removes a call without counting it as lost. It does nothing if the wait is over.
 func (w *Wait) Cancel() { _ = w.Leave(nil) }
 
 func (w *Wait) stopLocked() {
@@ -169,7 +169,7 @@ func (w *Wait) Finish(now time.Time) (share float64, timedOut bool) {
 	if !timedOut {
 		r.service.add(w.topic, took, now)
 	} else if w.started.Sub(w.arrived) > w.timeout/minTimeoutShare {
-		// The queue is to blame only if it has used a significant part of the call's time.
+		// Count the timeout as a loss only if the call spent a significant time in the queue.
 		r.service.of(w.topic).addTimeout(took, now)
 		r.noteLossLocked(w.timeout, now)
 	}

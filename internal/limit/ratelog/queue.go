@@ -15,7 +15,7 @@ const drainTime = 5 * time.Second
 // where a handler that blocks or calls Parley would stall the node.
 type Queue struct {
 	To      *slog.Logger  // the user's logger
-	Dropped atomic.Uint64 // lines that found the queue full or closed
+	Dropped atomic.Uint64 // lines dropped because the queue was full or closed
 
 	mu     sync.Mutex
 	closed bool
@@ -69,9 +69,9 @@ func (q *Queue) Close() {
 	}
 }
 
-// queuedHandler also calls the user's Enabled on the queue's goroutine, since it may block just like Handle. It
-// caches the lowest enabled level. To detect a change of level without filling the queue, it queues only one line
-// below that level at a time.
+// queuedHandler defers both Enabled and Handle to the queue's goroutine, because either may block. It caches the lowest
+// enabled level. Lines below that level are queued only one at a time, which detects a level change without filling the
+// queue.
 type queuedHandler struct {
 	to     slog.Handler
 	queue  *Queue

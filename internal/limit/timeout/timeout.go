@@ -35,8 +35,8 @@ type Context struct {
 	context.Context // holds the values and the cause
 	cancel          context.CancelCauseFunc
 
-	// child is derived from the embedded Context. Because Done returns its channel, derived contexts take their error
-	// from Context.Err instead of from the embedded context.
+	// child is derived from the embedded Context, and supplies the Done channel. The separate channel makes package
+	// context call our Err method for derived contexts, instead of bypassing it.
 	child context.Context
 
 	limit    Error
@@ -147,8 +147,8 @@ func (c *Context) Explain(err error) error {
 	return fmt.Errorf("%v: %w", &c.limit, err)
 }
 
-// SetRemote records whether the handler that ctx belongs to, if any, has remote work that canceling ctx may not stop.
-// That work may continue after the handler has returned.
+// SetRemote records whether the handler of ctx has started remote work, which may continue after ctx is canceled and
+// the handler has returned. It does nothing if ctx is not a handler's context.
 func SetRemote(ctx context.Context, isRemote bool) {
 	if c, ok := ctx.Value(contextKey{}).(*Context); ok {
 		c.isRemote.Store(isRemote)

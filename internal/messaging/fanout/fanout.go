@@ -31,17 +31,17 @@ type Plan struct {
 	Timeout  time.Duration // limit for each call, from its start; 0 means none
 	FailFast bool          // start no further call after a failure
 
-	// MeetDeadline lets calls exceed Parallel if they would otherwise start too late for the context's deadline. The
-	// time is divided evenly among batches of Parallel nodes, and each batch starts no later than the beginning of
-	// its share. Unresponsive nodes then cannot occupy all slots until the deadline.
+	// MeetDeadline keeps unresponsive nodes from occupying all slots until the context's deadline. The time until the
+	// deadline is divided evenly among batches of Parallel nodes. Each batch starts by the beginning of its interval,
+	// even if that exceeds Parallel.
 	MeetDeadline bool
 
-	// Watcher, if not nil, makes Parallel limit the work at the nodes, rather than only the calls.
+	// Watcher, if not nil, makes Parallel also count remote work that outlives its call.
 	Watcher *Watcher
 }
 
-// Watcher tracks remote work that outlives its call. The node keeps its slot until that work has finished. If that
-// cannot be confirmed, no further call starts. A run does not wait for such work once it has no more calls to start.
+// Watcher tracks remote work that outlives its call. The node keeps its slot until the work has finished. If AwaitEnd
+// fails, no further call starts. Run does not wait for such work once all calls have started.
 type Watcher struct {
 	MayBeRunning func(callErr error) bool
 	AwaitEnd     func(ctx context.Context, node string) error
@@ -98,7 +98,8 @@ type run[T any] struct {
 	stopped atomic.Pointer[error] // the first reason why no further call may start
 }
 
-// callNodes starts calls until all have started or the run stops, and yields their results. It returns false if yield does.
+// callNodes starts calls until all have started or the run stops, and yields their results. It returns false if yield
+// returns false.
 func (r *run[T]) callNodes(ctx context.Context, yield func(Result[T]) bool) bool {
 	var nextBatch <-chan time.Time
 	if share := r.batchShare(ctx); share > 0 {
@@ -107,7 +108,7 @@ func (r *run[T]) callNodes(ctx context.Context, yield func(Result[T]) bool) bool
 		nextBatch = ticker.C
 	}
 	running, watched := 0, 0 // each holds a slot
-	due := r.Parallel        // the first due nodes must start, even without a free slot
+	due := r.Parallel        // number of calls that must have started, even if no slot is free
 	for {
 		for r.hasMore() && (running+watched < r.Parallel || r.started < due) {
 			r.start(ctx, r.Nodes[r.started])
@@ -189,7 +190,6 @@ func (r *run[T]) noteFailure(node string) {
 
 func (r *run[T]) stop(cause error) { r.stopped.CompareAndSwap(nil, &cause) }
 
-// stopCause returns why no further call may start, or nil.
 func (r *run[T]) stopCause() error {
 	if r.caller.Err() != nil {
 		return context.Cause(r.caller)

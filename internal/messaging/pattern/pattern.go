@@ -43,8 +43,8 @@ func Match(p, topic string) bool {
 	}
 }
 
-// Compare orders two patterns that match the same topic, most specific first. The more specific pattern is the one
-// whose first differing * comes later, or is not trailing.
+// Compare orders two patterns that match the same topic, most specific first. At their first difference, literal text
+// beats a *, and a single-token * beats a trailing one.
 func Compare(a, b string) int {
 	for {
 		headA, restA, starA := strings.Cut(a, "*")
@@ -95,7 +95,7 @@ func Widening(p string) string {
 // Index finds values by the topics that their patterns match. The zero value is empty.
 type Index[V comparable] struct {
 	byHead map[string][]item[V] // keyed by the text before the first *
-	heads  [256]uint32          // how many patterns have a head of each length
+	heads  [256]uint32          // number of patterns, indexed by the length of their byHead key
 }
 
 type item[V any] struct {

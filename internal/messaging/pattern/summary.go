@@ -12,8 +12,8 @@ func Head(p string) (head string, hasStar bool) {
 	return head, hasStar
 }
 
-// Overlaps reports whether some topic matches both the valid pattern p and prefix, which is a topic or a string with
-// a trailing *.
+// Overlaps reports whether some topic matches both p and prefix. p must be a valid pattern, and prefix a topic or a
+// string with a trailing *.
 func Overlaps(p, prefix string) bool {
 	start, isOpen := Head(prefix)
 	if !isOpen {
@@ -61,8 +61,9 @@ func textSize(set map[string]uint64) (bytes int) {
 	return bytes
 }
 
-// crowdedPrefix returns the longest prefix that is shared by more than half as many patterns as the most common one. It
-// therefore prefers "shop.orders." to "shop." if most patterns are orders. It returns "" if no two patterns share one.
+// crowdedPrefix picks a prefix to summarize. Among the prefixes that are more than half as common as the most common
+// one, it returns the longest. It therefore prefers "shop.orders." to "shop." if most patterns are orders. It returns
+// "" if no two patterns share a prefix.
 func crowdedPrefix(set map[string]uint64) (longest string) {
 	counts := make(map[string]int)
 	most := 0

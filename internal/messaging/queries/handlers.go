@@ -13,7 +13,7 @@ import (
 
 const (
 	pollInterval   = 250 * time.Millisecond
-	minPollTimeout = 5 * time.Second // a short timeout for the requests must not stop the query at the first delay
+	minPollTimeout = 5 * time.Second // keeps a short request timeout from failing a slow poll
 )
 
 // ErrOldReceiver means that a node does not support protocol.TopicQuery.
@@ -21,8 +21,8 @@ var ErrOldReceiver = errors.New("it runs an older version of Parley, which stops
 
 var errNoRecord = errors.New("it has no record of the handler, perhaps because it has restarted or lost its listener")
 
-// NewID returns an ID for a query, and the headers for its requests; see protocol.HeaderQuery. If h has no capacity
-// for another header, it is returned unchanged, and the receivers treat the requests as ordinary ones.
+// NewID returns an ID for a query, and h with that ID added as protocol.HeaderQuery. If h is full, it is returned
+// unchanged, and the receivers treat the requests as ordinary ones.
 func NewID(h codec.Headers) (id string, marked codec.Headers) {
 	id = rand.Text()
 	h.Set(protocol.HeaderQuery, id)

@@ -53,7 +53,7 @@ func ParseTarget(text string) (Target, error) {
 	return t, nil
 }
 
-// ErrAllDown means that a query ignores the nodes that are down, and that no other node is left.
+// ErrAllDown means that a query ignores nodes that are down, and all addressed nodes are down.
 var ErrAllDown = errors.New("all of its nodes have failed or left")
 
 type Audience struct {

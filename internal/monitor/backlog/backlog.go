@@ -25,8 +25,8 @@ type Jobs struct {
 	// Isolated counts the waiting and running jobs that must run alone, because their workers have crashed twice.
 	Isolated uint64 `json:"isolated,omitempty"`
 
-	// OldestSeconds is the longest time for which a waiting job has been ready for a worker, which excludes backoff.
-	// An age, unlike a time, is immune to clock skew.
+	// OldestSeconds is the longest time that a job has waited for a worker, excluding backoff. It is an age rather than
+	// a timestamp, to avoid clock skew.
 	OldestSeconds float64 `json:"oldest_seconds"`
 }
 
@@ -46,7 +46,7 @@ type Group struct {
 	Jobs
 	IsolatedAt []string  `json:"isolated_at,omitempty"` // the workers that are running an isolated job, or are reserved for one
 	Rejected   bool      `json:"rejected,omitempty"`    // no worker accepts the jobs of some topic
-	LastUsed   time.Time `json:"-"`                     // when the group's queue last had a job; zero if not since the node started
+	LastUsed   time.Time `json:"-"`                     // when the group last had a job; zero if it has had none since startup
 }
 
 // Merge adds up the groups that have the same name, and returns them sorted by name. It reorders its argument.
@@ -141,7 +141,7 @@ func absentServers(reports map[string]Report) map[string]string {
 			if len(servers) > 1 {
 				absent[server] = NoLeader
 			} else if _, isListed := reports[server]; !isListed {
-				// A host that has left has no report, but still has its jobs.
+				// A shared outbox's host that has left sends no report, but still holds its jobs.
 				absent[server] = cmp.Or(absent[server], Offline)
 			}
 		}

@@ -1,4 +1,4 @@
-// Package census defines the type in which package pubsub lists a cluster's subscriptions for the parley program.
+// Package census defines the entries with which package pubsub reports a cluster's subscriptions to the parley command.
 package census
 
 // Entry represents one node's subscriptions with one pattern and group, or a node whose subscriptions are unknown.

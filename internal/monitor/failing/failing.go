@@ -33,7 +33,7 @@ type Streak struct {
 type Table struct {
 	mu sync.Mutex // serializes writers
 
-	// streaks is replaced when a topic is added or removed, so that a success takes no lock. mu guards its values.
+	// streaks is copy-on-write, so that Handled usually needs no lock. mu guards the Streak values.
 	streaks atomic.Pointer[map[string]*Streak]
 }
 
