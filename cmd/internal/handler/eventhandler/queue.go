@@ -26,7 +26,7 @@ type queue struct {
 	size    int    // total bytes of the entries, excluding the snapshot
 	seq     uint64 // sequence number of the newest entry
 
-	oldest, newest time.Time // arrival times of the entries that no run has received; zero if there are none
+	oldest, newest time.Time // first and last arrival since the previous batch; zero if none
 	gap            bool      // events were lost, and the snapshot that replaces them has not arrived yet
 	lost           int       // events lost since the last snapshot that was handled
 	dropped        int       // events lost in total
@@ -146,7 +146,6 @@ func (q *queue) batchLocked() batch {
 	return b
 }
 
-// remove deletes the entries of b, after a successful run.
 func (q *queue) remove(b batch) {
 	q.mu.Lock()
 	defer q.mu.Unlock()

@@ -57,7 +57,7 @@ func (w *watcher) apply(e api.Event) bool {
 	}
 	switch cluster.EventType(e.Type) {
 	case cluster.EventJoined, cluster.EventUpdated:
-		// This also filters out a join that the snapshot already contains.
+		// Report only changes. That also drops a join that the snapshot already contains.
 		before, known := w.alive[e.Member.Name]
 		now := profileOf(e.Member)
 		w.alive[e.Member.Name] = now

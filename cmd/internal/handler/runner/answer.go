@@ -60,7 +60,7 @@ func parseAnswer(line []byte, id string) (answer, error) {
 		switch {
 		case !beginsWithID(line, id):
 			return answer{}, errNoAnswer
-		case len(line) > api.MaxMessage: // truncated at maxAnswerLine, which does not justify a restart
+		case len(line) > api.MaxMessage: // the line was cut at maxAnswerLine; fail the message, but keep the worker
 			return answer{err: errReplyTooLarge}, nil
 		}
 		return answer{}, fmt.Errorf("it is not a single JSON object: %v", err)

@@ -19,8 +19,8 @@ var ErrDrain = errors.New("the listener was told to stop")
 // countTimeout is how long to wait, after the grace period, for the agent to report the number of remaining messages.
 const countTimeout = time.Second
 
-// unhandled counts the messages that were not handled when the grace period expired, and whose senders will not be
-// notified.
+// unhandled counts the messages left over when the grace period expired. It includes only those whose senders will not
+// be notified.
 type unhandled struct {
 	running int
 	queued  int
@@ -68,7 +68,7 @@ func (l *listener) abortDrain(stream context.Context) {
 	if l.source.Answer(ctx, l.id, api.SeqDrain, api.Answer{Verdict: api.Declined}) == nil {
 		<-ctx.Done()
 	}
-	if stream.Err() == nil && l.hasQueue() { // an older agent, or this process could not read the count in time
+	if stream.Err() == nil && l.hasQueue() { // no count arrived in time; older agents never send one
 		l.warn("queued published messages are lost; increase --grace from %s to let them be handled", display.Duration(l.cfg.Grace))
 	}
 }

@@ -40,7 +40,7 @@ func (s *spawner) close() exitInfo {
 	return exitInfo{used: true, err: err}
 }
 
-// jobStopError is the cause of a spawner's stop when one message may be to blame.
+// jobStopError reports that a spawner stopped, possibly because of one message.
 type jobStopError struct {
 	error
 	job string // the storedID of that message
@@ -69,7 +69,7 @@ func (s *spawner) run(ctx context.Context, m job) (reply []byte, err error) {
 		return nil, noResultError{err}
 	}
 
-	// Many programs explain a failure on standard output.
+	// Log standard output too, because many programs explain their failures there.
 	for line := range strings.Lines(stdout.String()) {
 		s.log(strings.TrimRight(line, "\r\n"))
 	}

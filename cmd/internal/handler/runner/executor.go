@@ -71,7 +71,6 @@ type unreportedError struct{ error }
 
 func (e unreportedError) Unwrap() error { return e.error }
 
-// exitCode returns the exit code of a message's failure, or -1.
 func exitCode(err error) int {
 	if e, ok := errors.AsType[*exitError](err); ok {
 		return e.code

@@ -17,7 +17,7 @@ const probe = " "
 type input struct {
 	readEnd, writeEnd *os.File
 	probed            bool
-	tasks             sync.WaitGroup // close waits for these
+	tasks             sync.WaitGroup
 }
 
 func newInput(probed bool) (*input, error) {

@@ -10,7 +10,7 @@ import (
 // maxLogLine is the length at which a line of a command's log is split, in bytes.
 const maxLogLine = 1024
 
-// lineWriter calls emit with each line that is not blank. It splits a line at limit bytes.
+// lineWriter calls emit with each line that is not blank. It splits lines that are longer than limit bytes.
 type lineWriter struct {
 	limit int
 	emit  func([]byte)

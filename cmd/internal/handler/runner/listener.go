@@ -19,8 +19,8 @@ import (
 // callTimeout is how long the agent has to accept an answer or a report before it is sent again.
 const callTimeout = 5 * time.Second
 
-// signalSkew delays the answer for a job whose command was killed. If a supervisor signaled this process too, the
-// agent then learns of the drain first, and does not count the interruption as a failure.
+// signalSkew delays the answer for a job whose command was killed. A supervisor may be signaling this process too. The
+// delay lets the agent learn of the drain first, so that it does not count the interruption as a failure.
 const signalSkew = 100 * time.Millisecond
 
 // listener holds the state of one session between a Runner and an agent.
@@ -29,7 +29,7 @@ type listener struct {
 	source   Source
 	attached chan struct{} // closed once id and reports are set
 	id       string
-	reports  bool // the agent supports reports; otherwise messages wait here for a slot
+	reports  bool // the agent accepts ListenerReports; if not, messages wait in this process for a slot
 	tasks    sync.WaitGroup
 
 	unflushed []uint64 // printed messages to answer after the next flush; bounded by the agent's window
@@ -57,7 +57,8 @@ func newListener(r *Runner, source Source) *listener {
 	}
 }
 
-// withoutAdvice removes the advice to restart the agent from err, which becomes the reason why commands were stopped.
+// withoutAdvice strips the advice to restart the agent from err, so that err can serve as the reason for stopping
+// commands.
 func withoutAdvice(err error) error {
 	if f, ok := errors.AsType[*api.Fault](err); ok && f.Code == api.CodeUnreachable {
 		return api.NewFault(f.Code, f.Outcome, f.WithAdvice(api.Advice{}).Message, err)
@@ -149,8 +150,8 @@ func (l *listener) keepReporting(ctx context.Context) {
 	}
 }
 
-// noteRejection makes keepReporting resend the pool's state. It is needed because an asynchronous Source learns of a
-// failed report only later.
+// noteRejection logs that the agent has rejected a frame, and makes keepReporting resend the pool's state. The frame
+// may have been a report, whose failure an asynchronous Source cannot return directly.
 func (l *listener) noteRejection(reason string) {
 	if reason != l.rejection {
 		l.warn("%s", display.Line(reason))
@@ -188,7 +189,6 @@ func (l *listener) report(ctx context.Context) error {
 	return nil
 }
 
-// retry repeats a call to the agent until it succeeds or ctx ends.
 func (l *listener) retry(ctx context.Context, what string, call func(context.Context) error) {
 	err := call(ctx)
 	if err != nil && ctx.Err() == nil {
@@ -215,7 +215,7 @@ func (l *listener) cancel(ev api.ListenerEvent) {
 // accept prints a message and passes it to a command. It returns an error only if printing fails.
 func (l *listener) accept(ctx context.Context, seq uint64, m api.Message) error {
 	room, reserved := l.pool.take()
-	if l.reports && !reserved { // the agent has not received the latest report yet
+	if l.reports && !reserved { // no free slot: the agent acted on an outdated report, so return the message
 		l.tasks.Go(func() { l.answer(ctx, seq, l.answerFor(m, nil, errUnseen)) })
 		return nil
 	}
@@ -273,8 +273,8 @@ func (l *listener) endTask(seq uint64, m api.Message, a api.Answer) {
 	}
 }
 
-// handle runs j in the reserved slot. An older agent cannot take a message back, so in that case j waits for another
-// slot.
+// handle runs j in the reserved slot. If no command read j and the agent is too old to take it back, handle waits for
+// another slot.
 func (l *listener) handle(ctx context.Context, room slot, reserved bool, j job) ([]byte, error) {
 	for {
 		if reserved {
@@ -307,7 +307,7 @@ func (l *listener) answerFor(m api.Message, reply []byte, err error) api.Answer 
 		a.Verdict, what = api.NotStarted, "was rejected because the command could not start"
 	case m.Kind == api.KindRequest && exitCode(err) > 0:
 		a.ExitCode, a.Reply = exitCode(err), reply
-	case m.Kind != api.KindOutbox, !l.reports: // an older agent counts both exit codes as failures
+	case m.Kind != api.KindOutbox, !l.reports: // no special exit codes; an older agent does not support them
 	case exitCode(err) == exitNotNow:
 		a.Verdict = api.NotNow
 		a.Delay, what = requestedDelay(m, err)
@@ -321,8 +321,8 @@ func (l *listener) answerFor(m api.Message, reply []byte, err error) api.Answer 
 	return a
 }
 
-// answer sends the result of a message to the agent, and retries that while the stream lasts.
-// The message keeps its slot until then.
+// answer sends the result of a message to the agent, retrying until it succeeds or the stream ends. The message keeps
+// its slot until then.
 func (l *listener) answer(ctx context.Context, seq uint64, a api.Answer) {
 	if ctx.Err() != nil {
 		return // the stream has ended, and the agent has failed the message
@@ -333,8 +333,8 @@ func (l *listener) answer(ctx context.Context, seq uint64, a api.Answer) {
 	l.retry(ctx, "the reply", func(ctx context.Context) error { return l.send(ctx, seq, a) })
 }
 
-// send reports the pool's state before it answers, so that the agent does not refill the slot of a worker that has
-// exited.
+// send sends an answer to the agent. It reports the pool's state first, so that the agent does not refill the slot of a
+// worker that has exited.
 func (l *listener) send(ctx context.Context, seq uint64, a api.Answer) error {
 	if err := l.report(ctx); err != nil && a.Verdict == api.Returned {
 		return err

@@ -15,8 +15,8 @@ import (
 // maxReportedLine bounds the command line in a report, in bytes.
 const maxReportedLine = 4 << 10
 
-// pool keeps the units of a command running. An update starts a new generation of units, which take over from the
-// older ones as they become ready.
+// pool keeps a command running, as one unit per worker process or a single unit for a spawner. An update starts a new
+// generation of units, which take over from the older ones as they become ready.
 type pool struct {
 	cfg     Config
 	start   startFunc
@@ -36,7 +36,7 @@ type pool struct {
 	state      api.CommandState // only the fields that outlive units: CameUp, Failures, Error, AtStart and Retry
 }
 
-// startFunc starts an executor. If probed is true, a worker is sent the probe.
+// startFunc starts an executor. If probed is true, a worker is not ready until it has read the probe byte.
 type startFunc func(ctx context.Context, c Command, probed bool) (executor, error)
 
 func newPool(cfg Config, start startFunc) *pool {
@@ -139,16 +139,16 @@ func (p *pool) retireOutdatedLocked() {
 	}
 }
 
-// isFallbackLocked reports whether the outdated unit u should be restarted while no new unit has come up. Keeping u
-// must leave capacity for a new worker to start.
+// isFallbackLocked reports whether to keep restarting the outdated unit u until a new unit has come up. That requires a
+// different command that has worked before, and enough capacity for a new worker to start.
 func (p *pool) isFallbackLocked(u *unit) bool {
 	differs := u.command.Line != p.command.Line || u.command.Worker != p.command.Worker
 	outdated := p.capacityOfLocked(func(u *unit) bool { return u.command.Worker && u.state != retired && !p.isCurrentLocked(u) })
 	return differs && u.state.hasComeUp() && outdated <= p.command.Parallel
 }
 
-// startMissingLocked starts the units that the current generation lacks. Workers can use a lot of memory, so at most
-// one more than configured runs at a time.
+// startMissingLocked starts the units that the current generation lacks. Workers can use a lot of memory, so old and
+// new workers together exceed the configured number by at most one.
 func (p *pool) startMissingLocked() {
 	current := 0
 	for _, u := range p.units {
@@ -239,7 +239,6 @@ func (p *pool) withCommandLocked(s api.CommandState) api.CommandState {
 	return s
 }
 
-// report returns the state for the agent.
 func (p *pool) report() api.ListenerReport {
 	p.mu.Lock()
 	defer p.mu.Unlock()
