@@ -17,9 +17,10 @@ import (
 	"github.com/parley-mesh/parley/internal/text/display"
 )
 
-// Adopt commits a charter for a running cluster that uses manually issued certificates. If the charter has issuers,
-// it also admits the certificates of the members, of the caller and in the CA's record, which are then renewed
-// automatically. It is safe to repeat.
+// Adopt commits a charter for a running cluster that uses manually issued certificates. It is safe to repeat.
+//
+// If the charter has issuers, Adopt also enables automatic renewal for the existing certificates: the members', the
+// caller's, and those in the CA's record.
 func (ed *Editor) Adopt(ctx context.Context, issuers []string) (Outcome, error) {
 	if err := ed.askAll(ctx); err != nil {
 		return Outcome{}, err
@@ -48,7 +49,7 @@ func (ed *Editor) Adopt(ctx context.Context, issuers []string) (Outcome, error) 
 	return outcome, err
 }
 
-// askAll fails unless every live member answers and supports charters. It merges their state into the draft.
+// askAll merges the cluster's charter into the draft. It fails unless every live member answers and supports charters.
 func (ed *Editor) askAll(ctx context.Context) error {
 	ctx, cancel := await.Share(ctx, 0.5)
 	defer cancel()

@@ -36,12 +36,12 @@ type publisher struct {
 	issued.Certificate
 }
 
-// Connect compares the CA's charter with the cluster's, through the links that belong to the cluster, and stores the
-// merged result. It publishes nothing. If no link answers and belongs to the cluster, the editor goes offline.
+// Connect merges the cluster's charter with the CA's and stores the result, without publishing it. It ignores links to
+// nodes that are unreachable or belong to another cluster. If no link remains, the editor goes offline.
 //
 // It fails if the CA has been replaced, or if the charter cannot be signed.
 func (ed *Editor) Connect(ctx context.Context, links ...Link) error {
-	ctx, cancel := await.Share(ctx, 0.5) // the rest is for publishing
+	ctx, cancel := await.Share(ctx, 0.5) // leave half of the time for publishing
 	defer cancel()
 	var failure error
 	for _, link := range links {
@@ -132,13 +132,14 @@ func (ed *Editor) identify(ctx context.Context, link Link) (publisher, error) {
 	if err != nil {
 		return publisher{}, err
 	}
-	_ = ed.draft.Merge(answer.Bundle) // the check below fails if something that it needs was rejected
+	// The error can be ignored: checkOrigin fails if a record that it needs was not merged.
+	_ = ed.draft.Merge(answer.Bundle)
 	cert, err := issued.Parse(answer.Self.Certificate)
 	if err == nil {
 		err = cmp.Or(checkProof(cert.X509, call.Challenge(), answer.Proof), ed.checkOrigin(cert))
 	}
-	// Ignore ErrSuperseded: the invitation that took the node's name may be a pending one, which the comparison will
-	// discard.
+	// ErrSuperseded means that a newer invitation took the node's name. Ignore it, because that invitation may be
+	// unpublished, and compare would then discard it.
 	if err != nil && err != charter.ErrSuperseded {
 		return publisher{}, api.NewFault(api.CodeRefused, "", fmt.Sprintf(
 			"%.80q is not a node of the CA in %s (%v); select another node with --agent or --context, or another CA with --ca", answer.Self.Name, ed.dir, err), err)
@@ -157,8 +158,8 @@ func checkProof(cert *x509.Certificate, challenge, proof []byte) error {
 	return nil
 }
 
-// checkOrigin returns nil if cert belongs to this cluster. An automatically renewed certificate may have expired,
-// because the command may be about to appoint the issuer that it needs.
+// checkOrigin returns nil if cert belongs to this cluster. It accepts an expired certificate that renews automatically,
+// because the command may be about to appoint the issuer that will renew it.
 func (ed *Editor) checkOrigin(cert issued.Certificate) error {
 	known := ed.draft.State()
 	if nodeCert, err := charter.NodeCertOf(cert.X509); err == nil {
@@ -221,7 +222,6 @@ func (ed *Editor) ask(ctx context.Context, call admin.CharterCall) error {
 	return err
 }
 
-// members returns the members in the latest answer.
 func (ed *Editor) members() []trust.Report {
 	if ed.cluster.Self.Status == "" {
 		return ed.cluster.Nodes
@@ -229,7 +229,7 @@ func (ed *Editor) members() []trust.Report {
 	return append([]trust.Report{ed.cluster.Self}, ed.cluster.Nodes...)
 }
 
-// certificates returns the members' valid certificates, and the certificate of the command's own node unless it is a
+// certificates returns the members' certificates. It includes that of the node that answered, unless that node uses a
 // temporary credential.
 func (ed *Editor) certificates() (all []issued.Certificate) {
 	reports := slices.Clone(ed.cluster.Nodes)

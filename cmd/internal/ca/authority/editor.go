@@ -48,7 +48,7 @@ type Editor struct {
 	offline    error               // why there are no publishers
 	cluster    admin.CharterAnswer // the latest answer from the cluster
 	outboxAt   string
-	oldLists   []byte           // the cluster's published revocation lists
+	oldLists   []byte           // the cluster's revocation lists that predate the charter
 	published  *charter.State   // the cluster's replica; nil if it has not been compared
 	pending    []charter.Change // changes that the cluster's replica lacks
 }
@@ -134,7 +134,8 @@ func words(text []byte) (all []string) {
 	return all
 }
 
-// begin must be called before drafting changes. It fails if there is no charter, and imports older revocations.
+// begin must be called before drafting changes. It imports the revocations that predate the charter, and fails if there
+// is no charter.
 func (ed *Editor) begin() error {
 	if ed.draft.State().Exists() {
 		return ed.importOldRevocations()
@@ -146,7 +147,7 @@ func (ed *Editor) begin() error {
 		`with manually issued certificates, and "parley init" creates a new cluster`, ed.dir)
 }
 
-// sign signs the next edition, without storing or publishing it.
+// sign signs the draft, without storing or publishing it.
 func (ed *Editor) sign() ([]byte, error) {
 	if since, known := ed.issuersRunningSince(); known {
 		ed.draft.CloseUnused(since)

@@ -10,9 +10,10 @@ import (
 	"github.com/parley-mesh/parley/internal/text/display"
 )
 
-// Request asks for one invitation for each name. An invitation that replaces an unused one, or one for the same
-// pattern, inherits its tags unless the request has tags, and its issuer role unless the request sets Issuer or
-// NoIssuer.
+// Request asks for one invitation for each name.
+//
+// A new invitation inherits settings from an earlier one for the same pattern, or from an unused one for the same name.
+// It inherits the tags if the request has none, and the issuer role if the request sets neither Issuer nor NoIssuer.
 type Request struct {
 	charter.Terms          // Name is unused, and Seeds holds only those that the user specified
 	NoIssuer      bool     // the user explicitly declined the issuer role
@@ -48,7 +49,6 @@ func (ed *Editor) Invite(ctx context.Context, r Request) ([]charter.Invitation, 
 	return invitations, outcome, nil
 }
 
-// reportDefaultRights reports what an invited node may do while no policy is published.
 func (ed *Editor) reportDefaultRights() {
 	if len(ed.Policy()) > 0 {
 		return

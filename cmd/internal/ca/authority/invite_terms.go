@@ -42,8 +42,6 @@ func (ed *Editor) formerTerms(name string) charter.Terms {
 	return charter.Terms{Tags: tagMap(latest.Tags), Issuer: latest.Appointed != 0}
 }
 
-// termsFor returns the terms for name: those of the request, plus the tags and role inherited from an earlier
-// invitation.
 func (ed *Editor) termsFor(name string, r Request) charter.Terms {
 	terms := r.Terms
 	terms.Name = name
@@ -65,7 +63,7 @@ func (ed *Editor) termsFor(name string, r Request) charter.Terms {
 	return terms
 }
 
-// unspecified returns t without the tags and role if the request specifies them.
+// unspecified returns the settings in t that the request does not override.
 func (r Request) unspecified(t charter.Terms) charter.Terms {
 	if len(r.Tags) > 0 {
 		t.Tags = nil

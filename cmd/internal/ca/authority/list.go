@@ -18,14 +18,16 @@ const (
 
 // Row is a node, an invitation or a revocation.
 type Row struct {
-	Name    string            `json:"name"` // a name, a pattern, or serial:SERIAL
-	Tags    map[string]string `json:"tags,omitempty"`
-	Until   time.Time         `json:"until,omitzero"` // expiry of the certificate or invitation
-	State   string            `json:"state"`          // alive, away, admitted (if offline), invited, ended, withdrawn, contested, expired or revoked
-	Issuer  bool              `json:"issuer,omitempty"`
-	Pattern string            `json:"pattern,omitempty"` // the pattern invitation with which the node joined
-	Files   bool              `json:"files,omitempty"`   // the certificate is manually issued, and not renewed automatically
-	Pending bool              `json:"pending,omitempty"` // the cluster lacks the CA's latest change to this entry
+	Name  string            `json:"name"` // a name, a pattern, or serial:SERIAL
+	Tags  map[string]string `json:"tags,omitempty"`
+	Until time.Time         `json:"until,omitzero"` // expiry of the certificate or invitation
+	// State is alive, away, invited, ended, withdrawn, contested, expired or revoked. If the cluster was not reached,
+	// admitted replaces alive and away.
+	State   string `json:"state"`
+	Issuer  bool   `json:"issuer,omitempty"`
+	Pattern string `json:"pattern,omitempty"` // the pattern invitation with which the node joined
+	Files   bool   `json:"files,omitempty"`   // the certificate is manually issued, and not renewed automatically
+	Pending bool   `json:"pending,omitempty"` // the cluster lacks the CA's latest change to this entry
 
 	// InvitationID selects the invitation in "parley ca withdraw invitation:ID". It is empty for a node.
 	InvitationID string `json:"invitation_id,omitempty"`
@@ -118,7 +120,7 @@ func (l *listing) markPending() {
 	}
 }
 
-// recorded returns the latest certificate of each name in the record, unless a former CA signed it.
+// recorded returns the latest certificate of each name in the CA's record, omitting those that a former CA signed.
 func (ed *Editor) recorded() (all []issued.Certificate) {
 	for _, name := range ed.record.Names() {
 		if cert, _ := ed.record.Latest(name); ed.hasSigned(cert) {

@@ -27,7 +27,7 @@ func (ed *Editor) SyncWithNode(id *identity.Identity) error {
 		if _, err := ed.sign(); err != nil {
 			return err
 		}
-		_ = ed.save() // the node stores it too
+		_ = ed.save() // best effort: the node also stores the charter
 	}
 	if _, err := friend.Of(id).Charter.Merge(ed.draft.State().MissingFrom(nil)); err != nil {
 		return err

@@ -9,8 +9,8 @@ import (
 	"github.com/parley-mesh/parley/internal/text/display"
 )
 
-// A decision about a pattern or one of its names can affect fewer or more nodes than the user expects. The notes in
-// this file report the difference.
+// Inviting or revoking a pattern, or a name that matches one, can affect more or fewer nodes than the user expects. The
+// functions in this file warn about that.
 
 // reportPatternScope reports the revoked names that a new pattern invitation readmits, and the earlier invitations
 // that stay open. before lists the charter without the new invitation.
@@ -31,7 +31,6 @@ func (ed *Editor) reportPatternScope(pattern string, before []charter.Entry) {
 	}
 }
 
-// reportNotRevoked reports the related nodes and invitations that the revocation of a name or pattern did not affect.
 func (ed *Editor) reportNotRevoked(revoked string, rows []Row) {
 	var wider, narrower, nodes, invited []string
 	for _, row := range rows {

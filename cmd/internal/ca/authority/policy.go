@@ -39,8 +39,8 @@ func (ed *Editor) keepPolicy(file string, text []byte) error {
 	return ed.draftPolicy(file, text)
 }
 
-// draftPolicy drafts a policy. It also disables the local copies that "parley ca issue" made, which would block any
-// right that the new policy adds.
+// draftPolicy drafts a policy. It also makes nodes ignore the policy files that "parley ca issue" gave them, which
+// would otherwise deny any right that the new policy adds.
 func (ed *Editor) draftPolicy(file string, text []byte) error {
 	warnings, err := ed.draft.SetPolicy(text)
 	if err != nil {
