@@ -27,8 +27,9 @@ func Bytes[N int | int64](name string, used, most N, setting string) Limit {
 // Bounds are the upper bounds of a Histogram's buckets, in seconds.
 var Bounds = [...]float64{.00005, .0001, .00025, .0005, .001, .0025, .005, .01, .025, .05, .1, .25, .5, 1, 2.5, 5, 10, 30, 60}
 
-// Reading the clock twice costs as much as a small message, so a Histogram times only the first exactPerSecond spans
-// of each second. After that, it times one span in stride, and counts it stride times.
+// A Histogram samples under load, because reading the clock twice costs as much as handling a small message. It times
+// the first exactPerSecond spans of each second. After that, it times one span in stride, and counts that span stride
+// times.
 const (
 	exactPerSecond = 1000
 	strideBits     = 8
@@ -69,7 +70,7 @@ func (h *Histogram) Start(seq uint64) Span {
 }
 
 func (h *Histogram) start(seq uint64) (s Span) {
-	// Fibonacci hashing keeps the samples out of step with periodic traffic.
+	// Fibonacci hashing keeps the samples from correlating with periodic traffic.
 	if share := h.share.Load(); seq*0x9e3779b97f4a7c15>>(64-strideBits) < share {
 		s = Span{time.Since(origin), stride / share}
 	}
@@ -105,7 +106,7 @@ func (h *Histogram) Observe(d time.Duration) {
 func (h *Histogram) Read() Reading {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.timeAllLocked(time.Since(origin)) // after a burst, the next sample could otherwise take a long time
+	h.timeAllLocked(time.Since(origin)) // stop sampling, or light traffic after a burst could go unmeasured for long
 	return h.reading
 }
 

@@ -14,7 +14,7 @@ func (s *Status) Server(name string) Server {
 // Votes reports whether the server is running and counts toward a majority.
 func (s Server) Votes() bool { return s.State == Current || s.State == Lagging }
 
-// Describe returns the state as a phrase that can follow "is". It does not escape an unknown state.
+// Describe returns the state as a phrase that can follow "is". An unknown state is returned as is, without escaping.
 func (s Server) Describe() string {
 	switch {
 	case s.State == Joining:

@@ -1,5 +1,5 @@
-// Package replication describes the servers of a replicated outbox, for the packages that configure or monitor it.
-// It does not depend on Raft, which only the agent compiles.
+// Package replication describes the servers of a replicated outbox, for the packages that configure or monitor it. It
+// does not import Raft, which only the agent links.
 package replication
 
 import (

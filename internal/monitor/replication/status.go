@@ -31,8 +31,8 @@ type Server struct {
 	// SyncTime is the recent average duration of a sync of the server's log. It is 0 if the server does not report one.
 	SyncTime time.Duration `json:"sync_ns,omitempty"`
 
-	// Problem is what the server reports as needing an operator, and Remedy is what to do. Both are lowercase clauses
-	// without a final period. A server that is Stopped always has a problem, and any other may have one.
+	// Problem describes a condition that needs an operator, and Remedy is what to do. Both are lowercase clauses
+	// without a final period. Problem is always set for a Stopped server, and may be set in any other state.
 	Problem string `json:"problem,omitempty"`
 	Remedy  string `json:"remedy,omitempty"`
 }

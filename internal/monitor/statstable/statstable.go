@@ -1,5 +1,5 @@
-// Package statstable exports the fields of a Stats struct as Prometheus metrics, according to a table. A test can
-// also use the table to find fields that it lacks.
+// Package statstable exports the fields of a Stats struct as Prometheus metrics, according to a table. Tests use
+// [Table.Missing] to find fields that the table omits.
 package statstable
 
 import (
@@ -42,8 +42,8 @@ type series struct {
 	labels []string
 }
 
-// New returns the table of rows. All names get prefix, and all series get the labels, whose
-// values are given to Collect. New panics if a row names a field that T lacks.
+// New builds a Table from rows. prefix is prepended to every metric name. labels names additional labels for every
+// series, whose values are passed to Collect. New panics if a row names a field that T lacks.
 func New[T any](prefix string, rows []Row, labels ...string) *Table[T] {
 	t := new(Table[T])
 	for _, row := range rows {
@@ -153,8 +153,8 @@ func number(v reflect.Value) float64 {
 	return float64(v.Int())
 }
 
-// Missing returns a row, as Go source, for each field of T that the table does not cover. If seen is not nil, it adds
-// the names of the struct types that it visits.
+// Missing returns a row, as Go source, for each field of T that the table does not cover. If seen is not nil, Missing
+// records the names of the visited struct types in it.
 func (t *Table[T]) Missing(seen map[string]bool) (rows []string) {
 	var visit func(typ reflect.Type, prefix string)
 	visit = func(typ reflect.Type, prefix string) {

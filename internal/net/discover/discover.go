@@ -94,8 +94,8 @@ func (f Finder) lookupSRV(ctx context.Context, name string) (found []string, err
 var ErrInvitation = errors.New("the command printed an invitation, but a seed command must print addresses; " +
 	"save the invitation in a file and pass --retry-join file:PATH, or in Go set Config.Invitation")
 
-// run runs a seed command. It keeps secrets out of its results and errors, because callers log both and send the
-// results to a name server.
+// run runs a seed command. It keeps secrets out of its results and errors, because both are logged, and the results are
+// also looked up in DNS.
 func (f Finder) run(ctx context.Context, command string) ([]string, error) {
 	output, err := f.Run(ctx, command)
 	if err != nil {

@@ -15,8 +15,8 @@ import (
 )
 
 // ServerName is the TLS server name (SNI) in every handshake with a gossip port. It is for firewalls that require a
-// name, and for routers that multiplex port 443 by name. It is the same for all nodes, since their records have no
-// DNS names. Nodes ignore it.
+// name, and for routers that multiplex port 443 by name. Nodes ignore it, and all use the same one because they are not
+// addressed by DNS name.
 const ServerName = "parley.internal"
 
 // WebError means that a web server answered instead of a node. The failure may be temporary, because a captive portal
@@ -58,8 +58,8 @@ func (e *StallError) Unwrap() error { return e.Err }
 // minStall is how long a handshake must have waited to count as stalled.
 const minStall = time.Second
 
-// Interrupted returns the error for a handshake that had waited for the given time when ctx became done: the cause of
-// ctx, or a *StallError.
+// Interrupted returns the error for a handshake that ctx interrupted after the duration waited. The result is the cause
+// of ctx, or a *StallError if the handshake appears to have stalled.
 func Interrupted(ctx context.Context, waited time.Duration) error {
 	cause := context.Cause(ctx)
 	if waited < minStall || errors.Is(cause, context.Canceled) || errors.Is(cause, net.ErrClosed) {
@@ -81,7 +81,7 @@ func IsAlert(err error, alert tls.AlertError) bool {
 	return ok && op.Op == "remote error" && op.Err.Error() == alert.Error()
 }
 
-// Handshake runs a client handshake, and modifies config. certified means that the client offers the protocol for
+// Handshake runs a client handshake, and modifies config. certified means that the client offers the ALPN protocol of
 // nodes with certificates. After an error, the caller must close raw.
 //
 // Any error is a *WebError, ErrProxyProtocol, or an error from [Interrupted] or package tls.

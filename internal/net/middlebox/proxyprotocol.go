@@ -11,7 +11,7 @@ import (
 // it.
 var ErrProxyProtocol = errors.New(wiretext.ProxyProtocol)
 
-// ProxyProtocolAnswer is a node's response to such a connection. A TLS client sees only its first five bytes.
+// ProxyProtocolAnswer is a node's response to a PROXY header. A TLS client sees only its first five bytes.
 const ProxyProtocolAnswer = "PROXY protocol is not supported\r\n"
 
 // BeginsProxyProtocol reports whether r begins with version 1 or 2 of the PROXY protocol. It consumes nothing.

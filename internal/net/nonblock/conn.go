@@ -75,8 +75,9 @@ func (c *Conn) eofError() error {
 	return io.EOF
 }
 
-// Poller returns a function that reads from above, but fails with os.ErrDeadlineExceeded instead of waiting for c.
-// above must be c or c's only reader. Poller returns nil if c is nil.
+// Poller returns a non-blocking read function for above, which must be c or the only reader of c, such as a TLS
+// connection. The function fails with os.ErrDeadlineExceeded instead of waiting for data. Poller returns nil if c is
+// nil.
 func (c *Conn) Poller(above io.Reader) func([]byte) (int, error) {
 	if c == nil {
 		return nil
