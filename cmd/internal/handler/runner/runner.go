@@ -1,9 +1,9 @@
 // Package runner runs and supervises the handler processes of "parley listen", "parley subscribe" and [[handler]].
 //
-// A [Runner] attaches to an agent as one listener or subscriber, either in the same process or through package
-// client. It passes each message to a pool of processes, which package shell starts. It reports the pool's free
-// capacity to the agent, so a worker that is starting or being replaced receives no messages, and returns any message
-// that no process has read. Without a command, a Runner only prints messages.
+// A [Runner] attaches to an agent as one listener or subscriber, either in the same process or through package client.
+// It passes each message to a pool of processes, which package shell starts. It reports the pool's free capacity to the
+// agent, so a worker that is starting or being replaced receives no messages. A message that no process has read goes
+// back to the agent. Without a command, a Runner only prints messages.
 package runner
 
 import (
@@ -67,8 +67,8 @@ func newRunner(spec Spec, cfg Config, start startFunc) *Runner {
 // Serve attaches to source and handles messages until ctx is done, the limit is reached or the agent stops. It can
 // then be called again.
 //
-// Running commands are stopped, unless the cause of ctx is ErrDrain. If Config.Grace then expires, the error reports
-// the number of unhandled messages whose senders will not be notified.
+// Serve stops the running commands when it returns. If the cause of ctx is ErrDrain, it first gives them Config.Grace
+// to finish. If that expires, the error reports the number of unhandled messages whose senders will not be notified.
 func (r *Runner) Serve(ctx context.Context, source Source) error {
 	opts := api.ListenOptions{Topics: r.scope.Topics, Groups: r.scope.Groups, Watch: r.scope.Watch, Slots: 1}
 	opts.Limit = max(r.scope.Limit-int(r.finished.Load()), 0)

@@ -41,7 +41,7 @@ func (s Scope) InGroups() string {
 	switch {
 	case len(s.Groups) == 0:
 		return ""
-	case s.Subscribes: // without "@", since no message can be sent to it
+	case s.Subscribes: // omit the "@", because messages cannot be addressed to a subscription group
 		return " in the subscription group " + strings.TrimPrefix(s.Groups[0], "@")
 	}
 	return " in " + strings.Join(s.Groups, ", ")

@@ -16,8 +16,9 @@ const (
 	maxBackoff = 30 * time.Second
 )
 
-// minUptime is how long a worker must keep running after it reads the probe to count as up, unless it answers sooner.
-// A wrapper such as "docker run -i" reads its input even if the program inside is about to fail.
+// minUptime is how long a worker must keep running after it reads the probe in order to count as up. Answering a
+// message also counts. Reading alone proves nothing, because a wrapper such as "docker run -i" reads its input even if
+// the program inside is about to fail.
 const minUptime = time.Second
 
 // downAfter is the number of consecutive failures after which a command counts as down, even though it starts
@@ -28,19 +29,18 @@ const maxFatalJobs = 256
 
 // startMode selects how to detect that a worker has finished starting.
 type startMode struct {
-	probed   bool          // wait until it reads the probe
-	loadTime time.Duration // otherwise wait this long, which is what an earlier start took
+	probed   bool          // wait until the worker reads the probe
+	loadTime time.Duration // without a probe, wait as long as an earlier start took
 }
 
 type outcome struct {
-	read     bool          // it became ready
-	loadTime time.Duration // how long it took to become ready
-	worked   bool          // it came up or started a message
-	job      string        // the stored job that it was handling when it exited, if any
-	err      error         // why it failed; nil after a clean exit
+	read     bool          // the command became ready
+	loadTime time.Duration // time until the command became ready
+	worked   bool          // the command came up or started a message
+	job      string        // the stored job in progress when the command exited, if any
+	err      error         // nil after a clean exit
 }
 
-// supervise keeps u running until ctx is done.
 func (p *pool) supervise(ctx context.Context, u *unit) {
 	defer p.change(func() { p.remove(u) })
 	for mode := (startMode{probed: true}); ; {
@@ -64,7 +64,7 @@ func (p *pool) supervise(ctx context.Context, u *unit) {
 		})
 		switch {
 		case isRetired || ctx.Err() != nil:
-			<-ctx.Done() // wait until its last messages have their results
+			<-ctx.Done() // ctx is cancelled once the unit's last messages have finished
 			return
 		case o.err == nil:
 			continue
@@ -107,7 +107,7 @@ func (p *pool) serveOnce(ctx context.Context, u *unit, mode startMode) outcome {
 
 	proof := minUptime
 	if !mode.probed {
-		proof += mode.loadTime // this start may be slower
+		proof += mode.loadTime // allow for a slower start than the one that was measured
 	}
 	cameUp := outlasts(ctx, e, proof)
 	if cameUp {

@@ -15,13 +15,13 @@ type unit struct {
 	wake       chan struct{} // interrupts the restart backoff
 
 	state    state
-	executor executor // set from the read event until the executor ends
+	executor executor // set while the command is ready for messages
 	running  int      // number of messages in progress
 	failures int      // consecutive failures
 }
 
-// state combines what a unit is doing with whether its command has proved to work. Workers and other commands use the
-// same states.
+// state combines what a unit is doing with whether its command has come up, which means that it has handled a message
+// or kept running for a while.
 type state uint8
 
 const (
@@ -48,11 +48,11 @@ type event uint8
 
 const (
 	started event = iota // the command is running
-	read                 // it can accept messages
-	proved               // it has handled a message, or stayed up
-	ended                // it exited cleanly, or failed without going down
-	broke                // it failed to start, or failed too often in a row
-	updated              // after a reload, it must prove itself again
+	read                 // the command has read its input, and can accept messages
+	proved               // the command has handled a message, or kept running
+	ended                // the command exited cleanly, or failed without counting as down
+	broke                // the command failed to start, or failed too often in a row
+	updated              // the configuration was reloaded, so the command must come up again
 	spared               // newer units have taken over
 )
 

@@ -34,22 +34,21 @@ type worker struct {
 
 	awaited    atomic.Pointer[string] // id of the unanswered message
 	answers    chan answer            // holds the answer to that message
-	muted      atomic.Bool            // its output is not logged
-	cancelled  atomic.Bool            // it was stopped to cancel a message, which does not count as a failure
+	muted      atomic.Bool            // suppresses logging of the worker's output
+	cancelled  atomic.Bool            // stopped to cancel a message, which is not a failure
 	retiring   chan struct{}
 	retireOnce sync.Once
 
 	mu       sync.Mutex // held by run
 	ready    bool
-	used     bool   // it has read a message
-	answered bool   // it has answered one
-	fatalJob string // the storedID of the message that it read but did not answer
+	used     bool   // the worker has read a message
+	answered bool   // the worker has answered a message
+	fatalJob string // storedID of the message that was read but not answered
 
 	ended chan struct{}
-	exit  error // why it exited; set before ended is closed
+	exit  error // why the process exited; set before ended is closed
 }
 
-// errExited means that a worker exited with status 0.
 var errExited = errors.New("the worker exited (exit status 0)")
 
 // startWorker starts the process. If probe is true, the worker is ready once it reads its input; otherwise it is
@@ -191,7 +190,8 @@ func (w *worker) awaitAnswer(ctx, sender context.Context) (a answer, answered bo
 			if w.answered {
 				w.kill(fmt.Errorf("the worker had not replied %s after the sender gave up; %s", display.Duration(w.answerTimeout), flush))
 			} else if w.life.Err() == nil {
-				// A wrapper such as "docker run -i" or ssh reads the input while the worker is still starting.
+				// Only warn, because the worker may still be starting behind a wrapper, such as "docker run -i" or ssh,
+				// that has read its input.
 				w.warn("the worker has not replied to its first message, whose sender gave up; unless it is still starting, " + flush)
 				retiring = w.retiring
 			}
@@ -211,7 +211,7 @@ func (w *worker) close() exitInfo {
 	if !w.ready {
 		w.kill(nil)
 	} else if !w.used && !stoppedItself {
-		w.muted.Store(w.input.probed) // at EOF it may parse the probe as a line and log an error
+		w.muted.Store(w.input.probed) // at EOF the worker may parse the probe as a line and log an error
 	}
 	w.input.closeWriteEnd()
 	timer := time.AfterFunc(workerExit, func() { w.kill(nil) })

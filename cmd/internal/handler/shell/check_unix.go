@@ -50,8 +50,8 @@ func lacksProgram(command string) bool {
 	return err != nil && !errors.Is(err, exec.ErrDot)
 }
 
-// whyNotStarted explains the failure of a command whose program was missing. It returns nil if part of the command
-// may have run.
+// whyNotStarted returns an explanation if command failed because its program is missing. It returns nil if part of the
+// command may have run.
 func whyNotStarted(ctx context.Context, command string, failure error) error {
 	if !CannotExecute(failure) {
 		return nil

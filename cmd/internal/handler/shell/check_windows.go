@@ -53,8 +53,8 @@ func missingProgram(command string) string {
 	return program
 }
 
-// whyNotStarted explains the failure of a command whose program was missing. It returns nil if part of the command
-// may have run. It ignores the exit code, because a program that did run can return any code.
+// whyNotStarted returns an explanation if command failed because its program is missing. It returns nil if part of the
+// command may have run. It ignores the exit code, because a program that did run can return any code.
 func whyNotStarted(ctx context.Context, command string, failure error) error {
 	if !errors.As(failure, new(*exec.ExitError)) {
 		return nil

@@ -48,7 +48,7 @@ func readGroups() (alive map[int]bool) {
 	files, _ := filepath.Glob("/proc/[0-9]*/stat")
 	for _, file := range files {
 		stat, _ := os.ReadFile(file)
-		// The fields after the name, which may contain anything, are state, parent and group.
+		// Skip the process name, which may contain any character. The next fields are state, parent and group.
 		fields := bytes.Fields(stat[bytes.LastIndexByte(stat, ')')+1:])
 		if len(fields) < 3 {
 			continue

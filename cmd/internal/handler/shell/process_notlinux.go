@@ -11,7 +11,6 @@ import (
 // it writes.
 func endWithParent(*syscall.SysProcAttr) {}
 
-// resizePipe does nothing, since the system chooses the size.
 func resizePipe(int, int) {}
 
 // onlyZombies returns false, because init reaps orphans.

@@ -20,7 +20,6 @@ func shellCommand(line string) *exec.Cmd {
 	return cmd
 }
 
-// process is a started command with its process group.
 type process struct{ cmd *exec.Cmd }
 
 // running is the set of processes that have been started and not yet released.

@@ -16,8 +16,8 @@ func shellCommand(line string) *exec.Cmd {
 	cmd.SysProcAttr = &syscall.SysProcAttr{
 		// cmd.exe does not undo the quoting of package exec. With /S it removes only the outer quotes.
 		CmdLine: `cmd /S /C "` + line + `"`,
-		// Start suspended, so that it cannot create a process before it is in the job. A new process group ignores
-		// Ctrl-C at the console, so the agent's --grace applies.
+		// Start the command suspended, so that it cannot create a process before it is in the job object. Use a new
+		// process group, which ignores Ctrl-C at the console, so that the agent's --grace applies.
 		CreationFlags: windows.CREATE_SUSPENDED | windows.CREATE_NEW_PROCESS_GROUP,
 	}
 	return cmd
