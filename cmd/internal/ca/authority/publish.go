@@ -24,17 +24,17 @@ const (
 	stateAway   = "away"
 )
 
-// Outcome reports how far a charter has been distributed. It is saved in the CA directory in any case.
+// Outcome reports how far a charter has been distributed. The charter is always saved in the CA directory.
 type Outcome struct {
 	Unpublished error          // why no node is known to have the charter
-	Nodes       []api.NodeList // the members that should have it
-	Away        []string       // other admitted nodes, which fetch it before they send anything
+	Nodes       []api.NodeList // the members that should have the charter
+	Away        []string       // other admitted nodes, which fetch the charter before they send anything
 	Departed    []string       // failed nodes that joined with a pattern, most of which never return
 	Unenforced  error          // why a published change may not be in effect yet
 	Incomplete  error          // why Nodes may lack leaves
 }
 
-// Unconfirmed returns the members that have not confirmed.
+// Unconfirmed returns the members that have not confirmed receiving the charter.
 func (r Outcome) Unconfirmed() (names []string) {
 	for _, n := range r.Nodes {
 		if n.Error != "" {

@@ -15,8 +15,8 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
-// MustRevoke returns the nodes that must be revoked before an offline editor rebuilds the named one. Without the
-// cluster, a revocation is the only evidence that the operator knows that a server is lost.
+// MustRevoke returns the nodes that must be revoked before an offline editor rebuilds the named node. An offline editor
+// cannot check that a server is down, so the operator must confirm the loss by revoking it.
 func (ed *Editor) MustRevoke(name string) []string {
 	switch entry, listed := ed.entryOf(name); {
 	case ed.offline == nil, entry.Condition == charter.Revoked:
@@ -27,9 +27,9 @@ func (ed *Editor) MustRevoke(name string) []string {
 	return ed.draft.State().Issuers()
 }
 
-// Rebuild creates a new identity in dir for a lost server of an existing cluster, and revokes the old identity. The
-// new node is an issuer, has the old node's tags, and joins through seeds. It also distributes the new charter, so
-// Rebuild succeeds even if the CA cannot store or publish it.
+// Rebuild creates a new identity in dir for a lost server of an existing cluster, and revokes the old identity. The new
+// node is an issuer, has the old node's tags, and joins through seeds. That node distributes the new charter, so
+// Rebuild succeeds even if the CA cannot store or publish the charter.
 //
 // Rebuild fails if a node of that name is running, or if the result of MustRevoke is not empty.
 func (ed *Editor) Rebuild(ctx context.Context, dir, name string, seeds []string) error {
@@ -65,7 +65,7 @@ func (ed *Editor) Rebuild(ctx context.Context, dir, name string, seeds []string)
 // awaitDown waits until the named node is no longer listed as alive, and fails if it answers. A node that has just
 // died stays listed for a few seconds.
 func (ed *Editor) awaitDown(ctx context.Context, name string) error {
-	ctx, cancel := await.Share(ctx, 0.75) // the rest is for publishing
+	ctx, cancel := await.Share(ctx, 0.75) // leave time for publishing
 	defer cancel()
 	for reported := false; ; reported = true {
 		members := ed.members()
@@ -99,7 +99,6 @@ func (ed *Editor) reportRebuilt(name string, tags map[string]string, revoked boo
 	ed.notice("%s", text)
 }
 
-// announce tries to publish the charter of a rebuilt node, and only warns if it cannot.
 func (ed *Editor) announce(ctx context.Context, name string, signed []byte) {
 	if ed.offline != nil {
 		ed.notice(`the cluster was not queried. Nodes that return will send %s the changes made since the CA's backup. Once one has returned, run "parley ca sync" to merge them into the CA`, name)

@@ -15,8 +15,9 @@ import (
 	"github.com/parley-mesh/parley/internal/text/display"
 )
 
-// A handover is written to the new directory, then to the old one, and only then published. After a crash, the user
-// repeats Replace if the old CA is still active, and otherwise runs FinishReplacing in the new directory.
+// The charter that replaces a CA is written to the new directory, then to the old one, and only then published. After a
+// crash, the command repeats Replace if the old CA is still active, and otherwise calls FinishReplacing on the new
+// directory.
 
 // Replace hands over to a new CA. open creates that CA, or opens the one from an earlier attempt.
 func (ed *Editor) Replace(ctx context.Context, open func(cluster string, cfg identity.AuthorityConfig) (*Editor, error)) (Outcome, error) {
@@ -49,8 +50,8 @@ func (ed *Editor) Replace(ctx context.Context, open func(cluster string, cfg ide
 	return ed.publish(ctx, signed), nil
 }
 
-// dependents returns the names whose certificates would become invalid with this CA's replacement, because no other
-// CA in ca.crt has signed them.
+// dependents returns the names whose certificates become invalid if this CA is replaced, because no other CA in ca.crt
+// has signed them.
 func (ed *Editor) dependents(certs []issued.Certificate) (names []string) {
 	kept := ed.extraCAs()
 	for _, cert := range ed.manuallyIssued(certs) {

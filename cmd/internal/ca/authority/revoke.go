@@ -79,7 +79,8 @@ func (ed *Editor) revoke(subject string) error {
 	return ed.draft.Revoke(strings.TrimPrefix(subject, "node:"))
 }
 
-// oldRevocations returns the entries in the "revoked" file and the published revocation list that the charter lacks.
+// oldRevocations returns the revocations that the charter lacks. They come from the "revoked" file and the published
+// revocation list.
 func (ed *Editor) oldRevocations() (entries []string, err error) {
 	text, err := ed.readFile(identity.FileRevoked)
 	c := ed.draft.State().Charter()

@@ -14,7 +14,7 @@ import (
 
 const fileSeeds = "seeds"
 
-// enoughSeeds limits the automatically chosen seeds, to keep an invitation short. A node needs them only once.
+// enoughSeeds limits the automatically chosen seeds, to keep an invitation short.
 const enoughSeeds = 3
 
 // chooseSeeds returns the given seeds. If there are none, it uses the saved seeds, the addresses that the command
@@ -88,7 +88,7 @@ type scope int
 const (
 	scopeMachine scope = iota
 	scopeNetwork
-	scopeAnywhere // as far as the address shows
+	scopeAnywhere // not known to be local or private
 )
 
 // sharedSpace is the range for carrier-grade NAT, which overlay networks also use (RFC 6598).

@@ -30,7 +30,8 @@ func (ed *Editor) compare(bundle []byte) error {
 			`to replace that node, run "parley ca revoke %[1]s" and invite it again`, name)
 	}
 	ed.pending = ed.draft.Pending(ed.published)
-	_ = ed.save() // a read-only directory is fine for reading, and a later change reports the failure
+	// Reading must work in a read-only directory. A later change reports the error.
+	_ = ed.save()
 	return nil
 }
 
@@ -43,7 +44,6 @@ func (ed *Editor) certifiedNames() (names []string) {
 	return names
 }
 
-// save stores the editor's merged state, unless the directory already has it.
 func (ed *Editor) save() error {
 	known := ed.draft.State().MissingFrom(nil).Encode()
 	if !ed.draft.State().Exists() || bytes.Equal(known, ed.stored) {
@@ -53,7 +53,7 @@ func (ed *Editor) save() error {
 }
 
 // Pending describes the changes that the CA directory has and the cluster lacks. It is empty while the editor is
-// offline, because nothing is known about the cluster then.
+// offline.
 func (ed *Editor) Pending() (changes []string) {
 	for _, c := range ed.pending {
 		changes = append(changes, c.String())
@@ -66,16 +66,17 @@ func (ed *Editor) PolicyIsPending() bool {
 	return slices.Contains(ed.pending, charter.Change{Kind: charter.ChangePolicy})
 }
 
-// Sync gives the CA directory and every live member the union of their charters. It signs a new edition only to merge
-// a fork, to import the "revoked" file, to replace a lost gossip key, or to list the keys that a large charter lacks.
-// It fails if the editor is offline.
+// Sync gives the CA directory and every live member the union of their charters. It fails if the editor is offline.
+//
+// Sync signs a new charter only to merge a fork, import the "revoked" file, replace a lost gossip key, or add node keys
+// that were omitted to keep a change small.
 func (ed *Editor) Sync(ctx context.Context) (Outcome, error) {
 	outcome, err := ed.syncDecisions(ctx)
 	backlog := ed.draft.KeyBacklog()
 	if err != nil || outcome.Unpublished != nil || backlog == 0 {
 		return outcome, err
 	}
-	// The keys can add megabytes for each node to download, so they must not delay a revocation.
+	// The node keys can add megabytes to each download. Add them last, so that they do not delay a revocation.
 	isBehind := func(n api.NodeList) bool { return n.Status == stateAlive && n.Error != "" }
 	if outcome.Incomplete != nil || slices.ContainsFunc(outcome.Nodes, isBehind) {
 		ed.notice("the keys of %d enrolled nodes are not added to the charter until all live nodes have confirmed it; repeat the command then", backlog)
@@ -121,8 +122,8 @@ func (ed *Editor) syncDecisions(ctx context.Context) (Outcome, error) {
 // another CA would report success.
 func (ed *Editor) syncCommand() string { return "parley ca sync --ca " + display.Word(ed.dir) }
 
-// gossipKeyIsLost reports whether neither the CA nor any node has the gossip key. Call it after a publication, which
-// every node that has the key confirms.
+// gossipKeyIsLost reports whether neither the CA nor any node has the gossip key. Call it after publishing, because it
+// infers who has the key from the confirmations.
 func (ed *Editor) gossipKeyIsLost() bool {
 	hasKey := func(r trust.Report) bool { return r.Confirmed }
 	return ed.draft.State().LacksGossipKey() && !hasKey(ed.cluster.Self) && !slices.ContainsFunc(ed.cluster.Nodes, hasKey)

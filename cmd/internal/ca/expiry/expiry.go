@@ -13,14 +13,14 @@ type Stage int
 const (
 	Far      Stage = iota
 	Due            // 30 days are left, or a third of the lifetime if that is less
-	Near           // 7 days, or a quarter; the Prometheus alert has the same rule
-	Imminent       // a day, or a tenth
+	Near           // 7 days or a quarter of the lifetime, as in the Prometheus alert
+	Imminent       // a day or a tenth of the lifetime
 	Expired
 )
 
 const day = 24 * time.Hour
 
-// Of returns the stage of a certificate. from is zero if it is unknown.
+// Of returns the stage of a certificate that is valid between from and until. from may be zero if unknown.
 func Of(from, until, now time.Time) Stage {
 	switch left, lifetime := until.Sub(now), until.Sub(from); {
 	case left < 0:
@@ -35,8 +35,8 @@ func Of(from, until, now time.Time) Stage {
 	return Far
 }
 
-// OfCA returns the stage of a CA certificate. It ignores the lifetime, because replacing a CA takes time however
-// short-lived it is. until is zero if nothing depends on a CA.
+// OfCA returns the stage of a CA certificate, or Far if until is zero. The thresholds do not shrink with the lifetime,
+// because even a short-lived CA takes time to replace.
 func OfCA(until, now time.Time) Stage {
 	if until.IsZero() {
 		return Far

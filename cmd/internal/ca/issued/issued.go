@@ -41,8 +41,8 @@ type Certificate struct {
 
 // Record is the log of the certificates that a CA has issued.
 type Record struct {
-	// Complete is set if the record was started together with the CA and has no known gaps. It cannot cover what
-	// another copy of the directory has issued.
+	// Complete is set if the record was started together with the CA and has no known gaps. It may still lack
+	// certificates that another copy of the directory issued.
 	Complete bool
 
 	byName map[string][]Certificate

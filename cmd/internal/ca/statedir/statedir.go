@@ -44,7 +44,6 @@ func root() (string, error) {
 
 func rootIn(home string) string { return filepath.Join(home, ".local", "state", "parley") }
 
-// usesSystemDir reports whether the user is root and has not chosen a state directory.
 func usesSystemDir() bool { return os.Geteuid() == 0 && !filepath.IsAbs(os.Getenv(variable)) }
 
 const SystemAuthority = systemDir + "/ca"
@@ -62,7 +61,8 @@ func Node(cluster, name string) (string, error) {
 	return filepath.Join(dir, nodesDir, cluster, name), err
 }
 
-// OfPattern returns the data directory for one of a pattern's nodes, whose name has not been chosen yet.
+// OfPattern returns the data directory for a node that joins with a pattern invitation and has no name yet. which
+// distinguishes several such nodes.
 func OfPattern(cluster, pattern, which string) (string, error) {
 	return Node(cluster, strings.ReplaceAll(pattern, "*", "+")+"+"+which) // cannot collide, because node names have no plus sign
 }
@@ -78,7 +78,7 @@ func DataOf(identity string) string {
 	return data
 }
 
-// Slot is the data directory of one of the agents that a machine runs with the same pattern.
+// Slot is a locked data directory. Agents on one machine that join with the same pattern each use their own.
 type Slot struct {
 	*filelock.Lock
 	Dir    string

@@ -1,4 +1,4 @@
-// Package sim tests the recovery of a secured cluster in simulated time. Real nodes and the real code of the
-// "parley ca" commands run through seeded sequences of restores, wiped disks and changes that some of them miss.
-// It is here and not in test/sim, which cannot import the program's internal packages.
+// Package sim tests the recovery of a secured cluster in simulated time. It runs real nodes and "parley ca" commands
+// through seeded sequences of restores, wiped disks and missed updates. It is separate from test/sim, which cannot
+// import the program's internal packages.
 package sim
