@@ -33,7 +33,7 @@ func waitChild(cmd *exec.Cmd) error {
 	err := cmd.Wait()
 	children.pids.CompareAndDelete(cmd.Process.Pid, cmd)
 	select {
-	case children.ended <- unix.SIGCHLD: // waitid may have returned this child instead of an orphan
+	case children.ended <- unix.SIGCHLD: // wake the reaper, because this child may have hidden an orphan from waitid
 	default:
 	}
 	return err

@@ -17,8 +17,8 @@ func Output(ctx context.Context, line string, input []byte, limit int, env ...st
 	return Command{Line: line, Env: env, Body: input}.Output(ctx, limit)
 }
 
-// Output is like Explain, but also returns the standard output, which is non-nil on success and is also returned on
-// failure. A command that writes more than limit bytes is stopped.
+// Output is like Explain, but also returns the standard output, even if the command fails. On success the output is not
+// nil. A command that writes more than limit bytes is stopped, and its output is discarded.
 func (c Command) Output(ctx context.Context, limit int) ([]byte, error) {
 	ctx, stop := context.WithCancelCause(ctx)
 	defer stop(nil)
@@ -77,7 +77,6 @@ func tee(first, optional io.Writer) io.Writer {
 	return io.MultiWriter(first, optional)
 }
 
-// limitedBuffer calls stop when it gets more than limit bytes.
 type limitedBuffer struct {
 	bytes []byte
 	limit int

@@ -63,8 +63,8 @@ func (c Command) Run(ctx context.Context) error {
 			return err // not a StartError: the message is at fault, so a retry would fail too
 		}
 	}
-	// Check for the program before running it. If it is only missing afterwards, it may have run and then been
-	// removed.
+	// Check for the program before running the command. A check afterwards could not tell whether the program ran and
+	// was then removed.
 	doomed := singleProgram.MatchString(c.Line) && lacksProgram(c.Line)
 	err := c.run(ctx)
 	if doomed {

@@ -17,13 +17,12 @@ import (
 
 // Limits of partial files.
 const (
-	partRetention     = 7 * 24 * time.Hour // after the last write
+	partRetention     = 7 * 24 * time.Hour // measured from the last write
 	fullDiskRetention = time.Hour          // replaces partRetention after a write has failed
 	minPartSize       = 64 << 10           // smaller files are not kept, so that they cannot exhaust the inodes
 	sweepInterval     = time.Hour
 )
 
-// writer is the stream that is writing a partial file.
 type writer struct {
 	cancel context.CancelCauseFunc
 	done   chan struct{}
@@ -71,7 +70,7 @@ func (r *Receiver) claim(ctx context.Context, cancel context.CancelCauseFunc, pa
 // discard closes a partial file after err. It removes one that is corrupt, could not be written,
 // or is smaller than minPartSize.
 func (r *Receiver) discard(w fsutil.File, part string, err error) {
-	info, statErr := w.Stat() // the offset may be short of the size
+	info, statErr := w.Stat() // use Stat, because the write offset can be less than the size
 	_ = w.Close()
 	writeFailed := errors.As(err, new(*os.PathError))
 	if writeFailed || statErr == nil && info.Size() < minPartSize || errors.Is(err, errChecksum) {
@@ -97,7 +96,7 @@ func (r *Receiver) sweepNow(age time.Duration) {
 	r.mu.Unlock()
 	dir, err := os.Open(r.dir)
 	if err != nil {
-		return // the next transfer reports it
+		return // the next transfer will report the error
 	}
 	defer dir.Close()
 	removed, bytes := 0, int64(0)

@@ -29,7 +29,7 @@ const (
 	retryNotice      = 30 * time.Second       // time before Sender.Retrying is called again for the same reason
 	agentGrace       = 5 * time.Second        // for the local agent to report that it could not open a stream
 
-	// sleepGap is the gap between two uses of a tracker that indicates that this process was suspended.
+	// sleepGap is the minimum gap between two uses of a tracker that counts as a suspension of this process.
 	sleepGap = 5 * time.Second
 )
 
@@ -74,7 +74,6 @@ func (t *tracker) begin() {
 	t.open = false
 }
 
-// opened records that the receiver has accepted the attempt's stream.
 func (t *tracker) opened() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -90,7 +89,6 @@ func (t *tracker) phase() (open bool, age time.Duration) {
 	return t.open, now.Sub(t.began)
 }
 
-// note records progress by either side.
 func (t *tracker) note(r Report) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -108,7 +106,7 @@ func (t *tracker) setUnconfirmed() {
 }
 
 // end finishes an attempt. It returns whether the attempt advanced the transfer, and the time since the last advance.
-// If the receiver sends no reports, an attempt that sent new bytes is assumed to have advanced until now.
+// If the receiver sends no reports, an attempt that sent any new bytes counts as having advanced just now.
 func (t *tracker) end() (advanced bool, stuck time.Duration) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -76,8 +76,8 @@ type Done struct {
 // maxFileName leaves space for the prefix and suffix of a partial file's name.
 const maxFileName = 180
 
-// Check rejects a negative size, and a name that is hidden, could leave the directory, or is
-// invalid on this system. The error names the rule.
+// Check rejects a negative size, and a name that is hidden, could leave the directory, or is invalid on this system.
+// The error gives the reason.
 func (f *Header) Check() error {
 	if f.Size < 0 {
 		return errors.New("the file size is negative")

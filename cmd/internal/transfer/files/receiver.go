@@ -102,7 +102,7 @@ func (r *Receiver) serve(ctx context.Context, cancel context.CancelCauseFunc, pe
 		r.log.Warn("file not received", "peer", peer, "file", file.Name, "err", err)
 		return withoutPaths(err)
 	}
-	_ = r.disk.SyncDir(r.dir) // makes the rename durable, on the systems that can
+	_ = r.disk.SyncDir(r.dir) // make the rename durable where the system supports it
 	r.remember(part, path)
 	r.log.Info("file received", "peer", peer, "file", file.Name, "bytes", file.Size, "sha256", sum)
 	return WriteLine(out, Done{Path: path, SHA256: sum, TimeKept: file.KeepTime && hasTime(path, file.Modified)})
@@ -168,7 +168,7 @@ func (r *Receiver) remember(part, path string) {
 	}
 }
 
-// cameFrom reports whether file was made from part and has not been modified since.
+// cameFrom reports whether file is the renamed partial file part, and has not been modified since.
 func (r *Receiver) cameFrom(part string, file os.FileInfo) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -193,11 +193,10 @@ const maxAnswers = 3
 
 // answers reads the receiver's lines continuously, because Reports arrive while the sender is writing.
 type answers struct {
-	lines chan answer // without Reports; closed after err is set
+	lines chan answer // all lines except Reports; closed after err is set
 	err   error
 }
 
-// read reads lines until r ends.
 func (a *answers) read(r io.Reader, t *tracker, size int64) {
 	lines := bufio.NewReader(r)
 	for a.err == nil {
