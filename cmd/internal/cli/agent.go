@@ -193,7 +193,8 @@ func (o *agentOptions) run(ctx context.Context, c *command.Invocation) (err erro
 	if hint := o.hintWithoutIdentity(); hint != "" {
 		c.Notice("warning: this agent has no identity, so it cannot join a secured cluster; %s", hint)
 		defer func() {
-			if err != nil { // without the hint, the error's advice would lead to a second cluster
+			// The error may suggest creating a cluster, which is wrong if the node already has an identity.
+			if err != nil {
 				err = fmt.Errorf("%w; however, %s", err, hint)
 			}
 		}()
@@ -229,9 +230,8 @@ func (o *agentOptions) hintWithoutIdentity() string {
 	return o.storedIdentityHint()
 }
 
-// checkAgent implements --check. It runs the startup checks, and also validates other commands' tables in the
-// configuration file and the handlers' shell commands. It binds no port and writes no file, so it is safe while the
-// agent runs.
+// checkAgent implements --check. It validates the startup settings, the whole configuration file and the handlers'
+// shell commands. It binds no port and writes no file, so it is safe while the agent runs.
 func checkAgent(ctx context.Context, c *command.Invocation, cfg agent.Config) error {
 	if err := c.CheckConfig(); err != nil {
 		return err

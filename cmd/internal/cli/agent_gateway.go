@@ -14,7 +14,6 @@ import (
 	"github.com/parley-mesh/parley/internal/storage/fsutil"
 )
 
-// httpOptions are the agent's flags for its gateway and its monitor.
 type httpOptions struct {
 	http, tokenFile, monitor string
 	hosts, origins           []string
@@ -42,8 +41,8 @@ func (o *httpOptions) Flags(f *command.Flags) {
 		Heading(heading).Source(&o.monitorHostsFrom)
 }
 
-// readHTTP configures the gateway and the monitor. If either is off, its settings are an error as flags, but are
-// ignored in the configuration file and the environment.
+// readHTTP configures the gateway and the monitor. A flag for a disabled server is an error, but the same setting in
+// the configuration file or the environment is ignored.
 func (o *httpOptions) readHTTP(c *command.Invocation, cfg *agent.Config) error {
 	const noGateway = "--%s requires the HTTP gateway; enable it with --http 127.0.0.1:8080"
 	switch {
@@ -101,7 +100,8 @@ func (o *httpOptions) readTokens(c *command.Invocation, cfg *agent.Config) (err 
 
 func rereadTokenFile(c *command.Invocation, file string) (_ server.Tokens, warnings []string, _ error) {
 	info, err := os.Stat(file)
-	isDescriptor := file == "/dev/stdin" || strings.HasPrefix(file, "/dev/fd/") // on some systems, reopening it does not rewind it
+	// On some systems, reopening a descriptor does not rewind it.
+	isDescriptor := file == "/dev/stdin" || strings.HasPrefix(file, "/dev/fd/")
 	if isDescriptor || errors.Is(err, fs.ErrNotExist) || err == nil && !info.Mode().IsRegular() {
 		return nil, nil, fmt.Errorf("%w (%s)", agent.ErrTokenFileGone, file)
 	}

@@ -11,12 +11,12 @@ import (
 
 const (
 	busyAllocations = 4 << 20  // bytes per second
-	busyHeadroom    = 16 << 20 // the most by which the heap of a busy agent may grow beyond Go's default
+	busyHeadroom    = 16 << 20 // extra heap growth allowed to a busy agent, beyond Go's default
 )
 
-// gcPacer lets a small heap grow further between collections while the agent is busy. With Go's default, an agent
-// whose live heap is a few megabytes collects it dozens of times a second, and each collection scans and shrinks the
-// stacks of all running calls. An idle agent keeps the default, and the memory limit always applies.
+// gcPacer makes garbage collection less frequent while the agent is busy and its heap is small. With Go's default, a
+// heap of a few megabytes is collected dozens of times a second, and each collection scans and shrinks all goroutine
+// stacks. An idle agent keeps the default, and the memory limit always applies.
 type gcPacer struct {
 	since     time.Time // the start of the current measurement
 	allocated uint64    // total bytes allocated when the measurement started

@@ -141,7 +141,6 @@ func configuredHandlers(c *command.Invocation) ([]runner.Spec, error) {
 	return specs, nil
 }
 
-// tableSpec validates a [[handler]] table. Errors refer to the table as label.
 func (k *handlerKeys) tableSpec(label string) (runner.Spec, error) {
 	spec, err := k.spec()
 	if err != nil {

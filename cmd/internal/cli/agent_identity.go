@@ -45,8 +45,9 @@ func (o *identitySource) release() {
 	}
 }
 
-// takeInvitation moves the invitation from the seed lists, which are displayed, to o.invitation. The remaining seeds
-// become --retry-join seeds, so that a restart succeeds even if they are down.
+// takeInvitation moves the invitation from the seed lists to o.invitation, because the lists are displayed and the
+// invitation is secret. The remaining seeds become --retry-join seeds, so that a restart succeeds even if they are
+// down.
 func (o *agentOptions) takeInvitation(c *command.Invocation) (err error) {
 	o.waitsForever = len(o.retryJoin) > 0 && len(o.join) == 0 || slices.ContainsFunc(o.retryJoin, command.IsInvitation)
 	values := slices.Concat(o.join, o.retryJoin)
@@ -188,12 +189,11 @@ func (o *agentOptions) openMembership(ctx context.Context, c *command.Invocation
 	}
 }
 
-// busyMinutes is how long an agent with --join waits for seeds that accept its connections but do not serve them.
+// busyMinutes limits the one-minute retries of an agent with --join while its seeds are overloaded.
 const busyMinutes = 10
 
-// retryWhileSeedsBusy calls open with a timeout of agent.JoinTime, and retries with a timeout of one minute while the
-// seeds are busy. An agent therefore survives a mass start, but fails quickly if no seed is running or its invitation
-// is unusable.
+// retryWhileSeedsBusy calls open, and retries while the seeds are overloaded, as when many agents start together. The
+// first attempt has the short timeout agent.JoinTime, so that the agent fails quickly if no seed is running.
 func retryWhileSeedsBusy(ctx context.Context, open func(context.Context) (membership, error)) (membership, error) {
 	limit := agent.JoinTime
 	for minutes := 0; ; minutes++ {
@@ -212,14 +212,13 @@ func (o *agentOptions) lacksIdentity() bool {
 	return o.canCreateIdentity() && errors.Is(err, fs.ErrNotExist)
 }
 
-// hasFile reports whether dir contains the named file. It returns false if dir is "".
 func hasFile(dir, name string) bool {
 	_, err := os.Stat(filepath.Join(dir, name))
 	return dir != "" && err == nil
 }
 
-// isInvited reports whether the identity in dir was created by an invitation or by "parley init". An adopted identity
-// keeps its node.crt, so it does not count and its defaults do not change.
+// isInvited reports whether the identity in dir was created by an invitation or by "parley init". It is false for an
+// identity adopted with "parley ca adopt", so that adoption does not change a node's defaults.
 func isInvited(dir string) bool {
 	if dir == "" {
 		return false
