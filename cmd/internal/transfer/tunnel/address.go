@@ -85,14 +85,14 @@ func (a Address) at(host string) string { return net.JoinHostPort(host, strconv.
 // the calling node's timeout.
 const ReachTime = 8 * time.Second
 
-// Reason is an error that explains why a program was not reached. It is a string so that it still compares equal
-// after being sent as text.
+// Reason is an error that explains why a program was not reached. It is a string so that it can be sent as text and
+// still be compared with ErrNoFiles.
 type Reason string
 
 func (r Reason) Error() string { return string(r) }
 
 const (
-	// ErrNoFiles means that the dial failed locally, so the program may be healthy.
+	// ErrNoFiles means that the dialing process has too many open files. The program itself may be healthy.
 	ErrNoFiles = Reason("the process that offers the port has too many open files; " + sockerr.RaiseFiles)
 
 	errSilent = Reason("it does not respond")

@@ -17,7 +17,6 @@ type command struct {
 	gone  chan struct{}
 }
 
-// dialRequest is a dial that is waiting for the command's response.
 type dialRequest struct {
 	answer chan dialed
 	closed chan struct{} // closed when Dial has returned
@@ -91,7 +90,8 @@ func (s *Set) Answer(id string, local End, err error) {
 	}
 }
 
-// Connect dials a remote port for a command, and then borrows the command's End. It returns once the two are joined.
+// Connect dials a remote port for a command, and then calls borrow to get the command's End. It returns once copying
+// between the two has started.
 func (s *Set) Connect(ctx context.Context, to api.PortTarget, borrow func() (End, error)) error {
 	remote, err := s.node.Dial(ctx, to)
 	if err != nil {

@@ -37,7 +37,7 @@ type framedEnd struct {
 	hasEnded  bool       // Read has returned io.EOF
 	peerFault *api.Fault // the fault that the other side sent
 
-	writeFailed bool // possibly in the middle of a frame
+	writeFailed bool // a write failed, possibly in the middle of a frame
 }
 
 func newFramedEnd(control net.Conn) *framedEnd {

@@ -7,11 +7,11 @@ import (
 	"github.com/parley-mesh/parley/internal/net/tcp"
 )
 
-// After an End has half-closed, nothing reads from it. If it then disconnects, only a write reveals that, and the
-// program at the other End may never write.
+// This file detects the loss of a half-closed End. Nothing reads from such an End, so only a write can reveal that it
+// has disconnected, and the program at the other End may never write.
 
-// awaitEndOrLoss waits for the remaining direction to finish, probing the receiver periodically. It returns an error
-// if the receiver disconnects, unless the receiver's final bytes are still waiting for a slow reader.
+// awaitEndOrLoss waits for f, the remaining direction, to finish. It probes f.to periodically, and returns an error if
+// that End disconnects. It keeps waiting while that End's final bytes are still queued for a slow reader.
 func (f *flow) awaitEndOrLoss() error {
 	pauses := await.Backoff{Min: 100 * time.Millisecond, Max: 5 * time.Second}
 	for {

@@ -16,15 +16,15 @@ type End interface {
 	closeWrite() error
 	// interrupt makes all reads and writes fail.
 	interrupt()
-	// finish closes the End. If failure is not nil, the peer receives the bytes that were already written, unless ctx
-	// is done, and then an error.
+	// finish closes the End. If failure is not nil, the peer gets an error after the bytes that were already written.
+	// Those bytes may be discarded if ctx is done.
 	finish(ctx context.Context, failure error)
 
 	// poller returns a Read that fails with os.ErrDeadlineExceeded instead of blocking, or nil if the End has none.
 	poller() func([]byte) (int, error)
 	// wire returns the End's operating system socket, or nil if it has none.
 	wire() net.Conn
-	// lost converts an error of that socket into the End's failure.
+	// lost converts an error from the socket of wire into the error to report for the End.
 	lost(error) error
 }
 
@@ -92,7 +92,7 @@ func (j *joint) run(f, opposite *flow) {
 type flow struct {
 	to, from End
 	hasMoved atomic.Bool
-	hasEnded atomic.Bool // from returned io.EOF
+	hasEnded atomic.Bool // reading f.from returned io.EOF
 	done     chan struct{}
 }
 

@@ -23,7 +23,8 @@ const (
 	sendFrames = 'f'
 )
 
-// Lend is like [Join], but joins local to the agent's connection at the other end of control.
+// Lend is like [Join], but joins local to a connection that the agent holds. control is the command's connection to
+// that agent.
 func Lend(ctx context.Context, control *net.UnixConn, local End) error {
 	agent := newFramedEnd(control)
 	stop := context.AfterFunc(ctx, agent.interrupt)

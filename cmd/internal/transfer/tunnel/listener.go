@@ -100,7 +100,7 @@ func (l *Listener) carry(ctx context.Context, local End, connect Connect) error 
 	return connect.With(ctx, local)
 }
 
-// With connects an existing End, and always closes it.
+// With calls connect for an existing End. It closes local even if the dial fails.
 func (connect Connect) With(ctx context.Context, local End) error {
 	isJoined := false
 	err := connect(ctx, func() End {

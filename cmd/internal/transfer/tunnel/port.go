@@ -21,7 +21,7 @@ type program interface {
 	String() string
 }
 
-// port is a name that other nodes dial.
+// port is a named port that other nodes can dial.
 type port struct {
 	set      *Set
 	name     string
@@ -38,7 +38,6 @@ type port struct {
 	tried   time.Time // when that dial ended
 }
 
-// expose offers a name. Its errors are faults.
 func (s *Set) expose(name string, groups []string, behind program) (*port, error) {
 	listener, err := friend.Of(s.node.Net).Listen(name)
 	switch {

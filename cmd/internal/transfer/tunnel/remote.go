@@ -15,7 +15,7 @@ import (
 	"github.com/parley-mesh/parley/netconn"
 )
 
-// remoteEnd is the connection to another node. Its failures are faults.
+// remoteEnd is the connection to another node. It reports failures as *api.Fault values.
 type remoteEnd struct{ conn *netconn.Conn }
 
 func Remote(conn net.Conn) End { return remoteEnd{conn.(*netconn.Conn)} }

@@ -44,7 +44,7 @@ func (s *source) fill(n int) (_ []byte, err error) {
 		more, err = s.poll(s.taken[n:])
 		n += more
 	}
-	if errors.Is(err, os.ErrDeadlineExceeded) { // an interrupt resurfaces in the next blocking read
+	if errors.Is(err, os.ErrDeadlineExceeded) { // no more data for now; if the End was interrupted, the next read fails too
 		err = nil
 	}
 	if n == 0 {
