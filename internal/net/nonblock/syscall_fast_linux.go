@@ -16,9 +16,9 @@ import (
 // µs. That costs a quarter of an isolated round trip: 10 of 40 µs with Go 1.26 on two virtual CPUs. RawSyscall does
 // not wake the monitor, and is safe here because the sockets never block.
 //
-// A sleeping monitor does not preempt goroutines, but it does wake for the next timer. Raw calls are therefore made
-// only while a timer, the pulse, is pending. A long computation is then preempted at most one pulsePeriod later than
-// usual; bench/computing measures that. The pulse stops when the traffic does.
+// A sleeping monitor cannot preempt goroutines, but it wakes for the next timer. Raw calls are therefore made only
+// while a periodic timer, pulse, is pending. That delays the preemption of a long computation by at most one
+// pulsePeriod, as bench/computing measures. The timer stops when there is no traffic.
 
 const pulsePeriod = 10 * time.Millisecond
 
@@ -38,7 +38,7 @@ func init() {
 	pulse.timer.Stop()
 }
 
-// keepPulse starts or extends the pulse, and reports whether it was already pending.
+// keepPulse keeps the pulse timer running, and reports whether it was already pending.
 func keepPulse() bool {
 	if !pulse.pending.Load() {
 		if pulse.pending.CompareAndSwap(false, true) {
@@ -55,8 +55,8 @@ func keepPulse() bool {
 // maxRaw limits the size of a raw call, which cannot be preempted.
 const maxRaw = 1 << 20
 
-// recvfrom and sendto skip the checks that read and write make for files. They also honor MSG_DONTWAIT, unlike
-// writev, so they do not block even if another process that shares the socket changes its mode.
+// Use recvfrom and sendto, because they skip the checks that read and write make for files. Unlike writev, they also
+// honor MSG_DONTWAIT, so they do not block even if another process that shares the socket changes its mode.
 
 func sysRead(fd int, b []byte) (int, error) {
 	return sysCall(syscall.SYS_RECVFROM, fd, unsafe.Pointer(unsafe.SliceData(b)), len(b), len(b))

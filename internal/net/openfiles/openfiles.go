@@ -1,5 +1,5 @@
-// Package openfiles detects that the process is about to run out of file descriptors, so that a server can reject new
-// connections with a reason while it can still accept them, dial its peers and write its files.
+// Package openfiles detects that the process is about to run out of file descriptors. A server can then reject new
+// connections with a reason, while it still has descriptors for dialing its peers and writing its files.
 package openfiles
 
 import (

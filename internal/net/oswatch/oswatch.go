@@ -18,7 +18,8 @@ type Watch struct {
 	reading sync.WaitGroup
 }
 
-// Changes returns a channel that receives one value after any number of changes, and when the Watch stops being live.
+// Changes returns a channel that is signaled after a change, and when the Watch stops being live. Signals are
+// coalesced.
 func (w *Watch) Changes() <-chan struct{} { return w.changes }
 
 func (w *Watch) IsLive() bool { return w.live.Load() }

@@ -16,8 +16,8 @@ type Address struct {
 	basic    *string // the encoded credentials, or nil; a pointer, so that no fmt verb prints them
 }
 
-// Parse parses [http://][USER:PASSWORD@]HOST:PORT. With the scheme, the port defaults to 80. An error's text is a
-// predicate, such as "is malformed", for the caller to prefix with a subject. It never quotes the input.
+// Parse parses [http://][USER:PASSWORD@]HOST:PORT. With the scheme, the port defaults to 80. An error's text lacks a
+// subject, as in "is malformed", so the caller must add one. It never quotes the input.
 func Parse(text string) (a Address, err error) {
 	defaultPort := "80"
 	if !strings.Contains(text, "://") {

@@ -15,8 +15,8 @@ import (
 )
 
 const (
-	// dialTimeout limits the connection to the proxy. It allows for three SYNs, and expires before a join would blame
-	// its seed.
+	// dialTimeout limits the connection to the proxy. It allows for three SYNs, but is short enough that a join reports
+	// the proxy as unreachable, not the seed.
 	dialTimeout = 4 * time.Second
 
 	maxAnswer = 16 << 10 // status lines and headers

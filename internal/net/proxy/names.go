@@ -34,8 +34,7 @@ type name struct {
 	needed bool // the proxy must be given the name instead of the address
 }
 
-// Lookup resolves host with the host's resolver. If that fails, it returns a placeholder address, which is the same
-// in every run.
+// Lookup resolves host with the local resolver. If that fails, it returns a placeholder address derived from the name.
 func (p *Proxy) Lookup(ctx context.Context, network, host string) ([]netip.Addr, error) {
 	if strings.ContainsFunc(host, func(r rune) bool { return r <= ' ' || r > '~' }) { // host is inserted into an HTTP request
 		return nil, fmt.Errorf("%.100q is not a host name", host)

@@ -97,7 +97,7 @@ func (m machine) DialFrom(ctx context.Context, local, to netip.AddrPort) (net.Co
 	return m.proxy.dial(ctx, to)
 }
 
-// isDirect reports whether a destination is dialed without the proxy. A placeholder address never is.
+// isDirect reports whether a destination is dialed without the proxy.
 func (p *Proxy) isDirect(to netip.AddrPort) bool {
 	ip := to.Addr().Unmap()
 	if placeholders.Contains(ip) {
@@ -132,7 +132,7 @@ func (p *Proxy) dial(ctx context.Context, to netip.AddrPort) (net.Conn, error) {
 }
 
 // dialAs calls connect, unless the proxy has recently rejected the password for target. Rejections are tracked per
-// target, because the proxy may require a different user for only some of them.
+// target, because the proxy may accept the credentials for other targets.
 func (p *Proxy) dialAs(ctx context.Context, target string) (net.Conn, error) {
 	if err := p.recentRejection(target); err != nil {
 		return nil, err

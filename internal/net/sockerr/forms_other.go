@@ -4,5 +4,5 @@ package sockerr
 
 import "syscall"
 
-// forms returns the numbers that errno has on this system.
+// forms returns the error numbers that represent errno on this system.
 func forms(errno syscall.Errno) []syscall.Errno { return []syscall.Errno{errno} }

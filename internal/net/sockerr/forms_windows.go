@@ -14,7 +14,8 @@ var winsock = map[syscall.Errno][]syscall.Errno{
 	syscall.ECONNREFUSED:  {10061, 1225}, // WSAECONNREFUSED, ERROR_CONNECTION_REFUSED
 }
 
-// forms returns the numbers that errno has on this system. The simulated network uses errno itself.
+// forms returns the error numbers that represent errno on this system. They include errno itself, which the simulated
+// network returns.
 func forms(errno syscall.Errno) []syscall.Errno {
 	return append([]syscall.Errno{errno}, winsock[errno]...)
 }

@@ -10,16 +10,16 @@ import (
 // ErrOverloaded is a dialer's error after the listener has called ReportOverload. The report is not authenticated.
 var ErrOverloaded = errors.New("the node is overloaded with new connections; retry later, or spread the senders over more nodes")
 
-// overloadAlert is the TLS alert user_canceled at the warning level, which RFC 8446 defines for a handshake that is
-// abandoned for a reason other than a protocol failure. crypto/tls skips it, so a dialer that does not look for it sees
-// only a closed connection. A fatal alert would count as a rejected certificate, and would not be retried.
+// overloadAlert is the TLS warning alert user_canceled (RFC 8446). It must not be a fatal alert, which a dialer would
+// take for a rejected certificate and not retry. crypto/tls ignores the warning, so a dialer without an
+// OverloadDetector sees only a closed connection.
 var overloadAlert = []byte{OverloadKind, 3, 3, 0, 2, 1, 90}
 
 // OverloadKind is the first byte that ReportOverload writes: the type of a TLS alert record.
 const OverloadKind = 21
 
-// ReportOverload tells a TLS dialer why its connection is about to be closed, without the cost of a handshake. Nothing
-// must have been written to conn, so the write does not block.
+// ReportOverload tells a TLS dialer why its connection is about to be closed, without the cost of a handshake. It must
+// be the first write to conn, so that it cannot block.
 func ReportOverload(conn net.Conn) {
 	_, _ = conn.Write(overloadAlert) // the caller closes conn either way
 }
@@ -39,16 +39,18 @@ func (d *OverloadDetector) Read(b []byte) (int, error) {
 func (d *OverloadDetector) IsOverloaded() bool { return bytes.Equal(d.first, overloadAlert) }
 
 const (
-	// maxBacklogWait is how long a connection may wait for Accept. It leaves most of a dialer's two seconds for the handshake.
+	// maxBacklogWait is how long a connection may wait for Accept. It leaves most of a dialer's two-second timeout for
+	// the handshake.
 	maxBacklogWait = 500 * time.Millisecond
 
-	// toleratedLate is how many consecutive connections may have waited longer, as they do after a pause of the process.
+	// toleratedLate is how many consecutive connections may exceed maxBacklogWait, as happens after the process was
+	// paused.
 	toleratedLate = 32
 )
 
-// Backlog detects a standing queue in front of a listener. The kernel queues thousands of connections, oldest first. A
-// listener that falls behind would therefore run every handshake after its dialer has given up, and complete none.
-// Rejecting the late connections is cheap enough to empty the queue. This needs Linux.
+// Backlog detects that a listener has fallen behind its accept queue. The kernel queues thousands of connections,
+// oldest first, so such a listener would start every handshake after the dialer has given up. Rejecting the late
+// connections is cheap enough to empty the queue. Backlog works only on Linux.
 type Backlog struct{ late int }
 
 // IsOverdue reports whether a connection that was just accepted should be rejected. Call it for every connection, in order.

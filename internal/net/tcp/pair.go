@@ -23,7 +23,7 @@ func WatchPair(a, b net.Conn, gone func()) *Pair {
 	return p
 }
 
-// Copied records that the copy to one of the two connections has finished.
+// Copied records that all data has been copied to the given connection of the pair.
 func (p *Pair) Copied(to io.Writer) {
 	for i, end := range p.ends {
 		if to == io.Writer(end) {

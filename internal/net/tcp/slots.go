@@ -44,7 +44,8 @@ func check(p *fairlimit.Limiter, from net.Addr, named bool, full error) error {
 	return nil
 }
 
-// BeginHandshake takes a handshake slot. It fails early if no connection slot would be available afterwards.
+// BeginHandshake takes a handshake slot. It fails early if no connection slot would be available afterwards. named
+// means that the handshake will authenticate the peer.
 func (s *Slots) BeginHandshake(from net.Addr, named bool) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()

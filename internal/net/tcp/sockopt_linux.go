@@ -23,8 +23,8 @@ const (
 // an eighth.
 const unsentLimit = 512 << 10
 
-// socketOptions returns a Control function. Options that fail keep their defaults. Accepted sockets
-// inherit the listener's.
+// socketOptions returns a Control function that sets the options on a best-effort basis. Accepted sockets inherit the
+// listener's options.
 func socketOptions(userTimeout time.Duration) func(network, address string, c syscall.RawConn) error {
 	return func(_, _ string, c syscall.RawConn) error {
 		_ = c.Control(func(fd uintptr) {
@@ -84,7 +84,8 @@ func (info *tcpInfo) unanswered() time.Duration {
 	if max(info.retransmits, info.probes) < 3 {
 		return 0
 	}
-	// Any segment from the peer can reset the time, even one that acknowledges nothing new, so never return 0 here.
+	// Return at least 1 ms, because 0 means healthy, and any segment from the peer can reset sinceAck without
+	// acknowledging anything.
 	return time.Duration(max(info.sinceAck, 1)) * time.Millisecond
 }
 
