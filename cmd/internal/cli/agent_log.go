@@ -111,7 +111,7 @@ func (o *agentOptions) banner(c *command.Invocation, info api.Info, log *slog.Lo
 	fmt.Fprint(c.Stderr, b.String())
 }
 
-// mayBecomeLeaf reports whether the agent must join before it knows if other nodes can dial it.
+// mayBecomeLeaf reports whether the agent could still become a leaf when it joins.
 func (o *agentOptions) mayBecomeLeaf(info api.Info) bool {
 	return info.Identity != nil && len(o.join)+len(o.retryJoin) > 0
 }

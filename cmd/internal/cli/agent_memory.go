@@ -12,18 +12,18 @@ import (
 	"github.com/parley-mesh/parley/internal/monitor/replication"
 )
 
-// fullReplicaMemory is the Go memory limit that a server needs for a full replicated outbox. A machine or container with
-// a nominal 2 GiB provides it.
+// fullReplicaMemory is the Go memory limit that a server needs when its replicated outbox is full. It fits in a 2 GiB
+// machine or container.
 const fullReplicaMemory = 1600 << 20
 
-// limitMemory makes the garbage collector keep the process within the available memory, unless GOMEMLIMIT is set.
-// By default, the heap grows to twice its live size. limitMemory returns the bytes that the Go runtime can use.
+// limitMemory sets the Go memory limit from the available memory, unless GOMEMLIMIT is set. Without a limit, the heap
+// grows to twice its live size. limitMemory returns the bytes that the Go runtime can use.
 func limitMemory(sources ...memlimit.Provider) (usable int64) {
 	usable = math.MaxInt64
 	for _, source := range sources {
 		// An error means that there is no limit, or that this system cannot report it.
 		if available, err := source(); err == nil {
-			usable = min(usable, int64(min(available, math.MaxInt64)/10*9)) // the rest is for the program's code and the kernel
+			usable = min(usable, int64(min(available, math.MaxInt64)/10*9)) // reserve 10% for the program's code and the kernel
 		}
 	}
 	if os.Getenv("GOMEMLIMIT") != "" {

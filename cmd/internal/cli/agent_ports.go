@@ -35,8 +35,8 @@ func (k *portKeys) Flags(f *command.Flags) {
 	dialFlags(f, &k.wait, &k.timeout)
 }
 
-// connectTime is longer than the usual --timeout, so that a slow route or program has time to report a more specific
-// error.
+// connectTime is the default timeout for connecting to a port. It is longer than that of other commands, so that a more
+// specific error can arrive from a slow route or program.
 const connectTime = 30 * time.Second
 
 func dialFlags(f *command.Flags, wait *bool, timeout *time.Duration) command.Flag[time.Duration] {

@@ -78,7 +78,6 @@ func (o *reloadOptions) Run(ctx context.Context, c *command.Invocation) error {
 	})
 }
 
-// reload asks the agent to reload, and waits up to --timeout. It prints a notice if the wait is long.
 func (o *reloadOptions) reload(ctx context.Context, c *command.Invocation, a *admin.Client) (api.Reload, error) {
 	waiting := ctx
 	if o.timeout > 0 {

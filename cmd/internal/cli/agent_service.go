@@ -9,12 +9,12 @@ import (
 	"github.com/parley-mesh/parley/internal/text/display"
 )
 
-// A node that first ran in a terminal has its files in a home directory. --setup prints the commands that move them to
-// the service. It does not move them itself: the agent may still be running, and root should not adopt files from a
-// user's directory unasked.
+// A node that first ran in a terminal has its files in a home directory. --setup prints the commands that move the
+// files to the packaged service. It does not run them, because the agent may still be running, and root should not take
+// over a user's files unasked.
 
-// checkNodeIsNew refuses to create an identity for the service if this machine already has the planned node.
-// The attempt would spend an invitation twice, or create a second cluster.
+// checkNodeIsNew refuses to create an identity for the service if this machine already has the planned node. Creating
+// it again would use an invitation twice, or create a second cluster.
 func (o *agentOptions) checkNodeIsNew(c *command.Invocation, planned membership) error {
 	if o.setsUpService() {
 		for _, n := range storedNodes() {
@@ -31,7 +31,8 @@ func (o *agentOptions) checkNodeIsNew(c *command.Invocation, planned membership)
 	return nil
 }
 
-// warnOfOtherCA warns if init is about to create a CA although the user has one, as happens with sudo.
+// warnOfOtherCA warns if init is about to create a system CA although the user already has a CA. This happens under
+// sudo.
 func (o *initOptions) warnOfOtherCA(c *command.Invocation) {
 	dir, err := o.authorityDir(c)
 	if err != nil || dir != statedir.SystemAuthority || hasFile(dir, identity.FileAuthority) {
@@ -44,7 +45,6 @@ func (o *initOptions) warnOfOtherCA(c *command.Invocation) {
 	}
 }
 
-// explainSetupWithoutInvitation returns the error of "parley agent --setup" without --join.
 func (o *agentOptions) explainSetupWithoutInvitation() error {
 	const problem = `--setup requires an invitation as --join; create one with "parley ca invite NAME"`
 	nodes := o.candidateNodes()
@@ -61,7 +61,8 @@ func (o *agentOptions) explainSetupWithoutInvitation() error {
 	return usage("%s. For a new node, %s", nodes[0].adviseMove(), problem)
 }
 
-// adviseMove returns the advice that turns the node into the service. docs/operations/deployment.md has the same commands.
+// adviseMove returns instructions for running the node as the packaged service. Keep them in sync with
+// docs/operations/deployment.md.
 func (n storedNode) adviseMove() string {
 	data := shellWord(n.dataDir)
 	commands := []string{

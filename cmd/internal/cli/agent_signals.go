@@ -20,8 +20,8 @@ type signals struct {
 	stop   func()
 }
 
-// catchSignals installs the agent's signal handlers. SIGHUP shuts the agent down if exitOnHangup is set, and reloads
-// it otherwise. In the second case, an agent in a terminal still shuts down if the terminal closes after a SIGHUP.
+// catchSignals installs the agent's signal handlers. SIGHUP shuts the agent down if exitOnHangup is set, and reloads it
+// otherwise. After such a reload, the agent polls its terminal, if any, and shuts down once the terminal has closed.
 func catchSignals(ctx context.Context, c *command.Invocation, exitOnHangup bool, stderr io.Writer) signals {
 	ctx, cancel := context.WithCancel(ctx)
 	ends, reloads := make(chan os.Signal, 2), make(chan os.Signal, 1)
@@ -29,7 +29,7 @@ func catchSignals(ctx context.Context, c *command.Invocation, exitOnHangup bool,
 	hangups := make(chan os.Signal, 1)
 	switch {
 	case reloadSignal == nil:
-	case exitOnHangup && !signal.Ignored(reloadSignal): // nohup ignores it
+	case exitOnHangup && !signal.Ignored(reloadSignal): // nohup ignores SIGHUP
 		signal.Notify(ends, reloadSignal)
 	default:
 		if !signal.Ignored(reloadSignal) && terminal.IsTerminal(stderr) {
@@ -57,7 +57,7 @@ func catchSignals(ctx context.Context, c *command.Invocation, exitOnHangup bool,
 					leaving = true
 					cancel()
 					command.SkipEchoes(s, ends, quit)
-				case s == reloadSignal: // both the shell and the kernel send it when a terminal closes
+				case s == reloadSignal: // the shell and the kernel both send SIGHUP when a terminal closes
 				default:
 					c.Notice("exiting immediately")
 					exitImmediately(s)

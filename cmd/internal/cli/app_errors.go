@@ -29,8 +29,8 @@ func faultOf(err error) *api.Fault {
 	return api.NewFault(api.CodeInternal, "", err.Error(), err)
 }
 
-// reportJSON writes err to standard output as {"error": FAULT} if --json is set and no record has been written.
-// Otherwise the records already report the result, and their reader does not expect a line of a different shape.
+// reportJSON writes err to standard output as {"error": FAULT} if --json is set. It writes nothing after other JSON
+// records, because their reader does not expect a line of a different shape.
 func reportJSON(c *command.Console, err error, exit int) {
 	if err == nil || !c.AwaitsJSON() {
 		return
