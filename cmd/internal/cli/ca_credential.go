@@ -21,7 +21,7 @@ import (
 	"github.com/parley-mesh/parley/internal/storage/fsutil"
 )
 
-// credentialLifetime allows for a cluster whose clocks are ahead of this machine's.
+// credentialLifetime is long enough for a cluster whose clocks are ahead of this machine's.
 const credentialLifetime = time.Hour
 
 // authenticatesAsCA reports whether --join was given without credentials, so that the command must issue itself a
@@ -32,9 +32,8 @@ func (o *editorOptions) authenticatesAsCA() bool {
 
 // dialAsCA joins the cluster with a temporary certificate signed by the CA. The caller must call disconnect.
 func (o *editorOptions) dialAsCA(ctx context.Context, c *command.Invocation) (node *agent.Temporary, disconnect func(), err error) {
-	// A temporary node that has the CA's charter would publish it in its first handshake, before the editor has
-	// compared it with the cluster's. So try without the charter first, and include it only if the seed's certificate
-	// cannot be verified otherwise.
+	// Try without the CA's charter first. A node that has the charter publishes it in its first handshake, before the
+	// editor has compared it with the cluster's. Include it only if it is needed to verify the seed's certificate.
 	node, disconnect, err = o.dialWithCredential(ctx, c, false)
 	if errors.Is(err, charter.ErrUnknownGrant) && authority.HasCharter(o.ca) {
 		node, disconnect, err = o.dialWithCredential(ctx, c, true)
@@ -118,8 +117,8 @@ func (o *editorOptions) writeCredential(signer *identity.Authority, dir string, 
 	return err
 }
 
-// rejectsCA reports whether a failed join shows that the CA is the wrong one for the cluster. In that case, the
-// change must not be saved as pending.
+// rejectsCA reports whether a failed join shows that the CA does not belong to the cluster. The change must then not be
+// saved as pending.
 func (o *editorOptions) rejectsCA(err error) bool {
 	return o.authenticatesAsCA() && faultOf(err).Code == api.CodeRefused
 }

@@ -36,8 +36,8 @@ func (o *editorOptions) Flags(f *command.Flags) {
 	o.JoinOptions.Flags(f)
 }
 
-// targetSource returns the source of --agent, --socket or --join. If none is given, the user has not selected a
-// cluster, even if an agent runs on this machine.
+// targetSource returns where --agent, --socket or --join was set. If none was set, the user has not selected a cluster,
+// even if an agent runs on this machine.
 func (o *editorOptions) targetSource() command.Source {
 	return max(o.AgentFrom, o.SocketFrom, o.JoinFrom)
 }

@@ -33,7 +33,7 @@ func copyClusterFiles(c *command.Invocation, ca, dir string) error {
 		case errors.Is(err, fs.ErrNotExist):
 		case err != nil:
 			return err
-		case f.name == identity.FileRevoked && len(own) > 0: // an empty file counts as damaged and must stay so
+		case f.name == identity.FileRevoked && len(own) > 0: // an empty file counts as damaged, and merging would hide that
 			b = withRevoked(own, b)
 		default:
 			if f.name == identity.FilePolicy && !bytes.Equal(own, b) {
@@ -87,7 +87,7 @@ func revokedIn(b []byte) map[string]bool {
 	return all
 }
 
-// revokedBy returns a line without its comment and byte order mark.
+// revokedBy returns the subject that a line revokes, or "" for a comment.
 func revokedBy(line []byte) string {
 	subject, _, _ := bytes.Cut(bytes.TrimPrefix(line, []byte("\ufeff")), []byte("#"))
 	return string(bytes.TrimSpace(subject))

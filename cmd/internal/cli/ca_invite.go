@@ -92,7 +92,7 @@ func (o *caInviteOptions) Run(ctx context.Context, c *command.Invocation) error 
 	})
 }
 
-// maxInvitationNotes is the number of invitations above which only those for patterns get an individual notice.
+// maxInvitationNotes is the most invitations that each get a notice. Beyond that, only pattern invitations get one.
 const maxInvitationNotes = 20
 
 func (o *caInviteOptions) print(c *command.Invocation, i invited, isBulk bool) error {

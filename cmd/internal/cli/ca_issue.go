@@ -160,8 +160,8 @@ func (r *issuing) issue(name string, leaf identity.Leaf) error {
 	return nil
 }
 
-// warnUnrecorded warns of a failure to log a certificate. It is not an error, so that a CA on a read-only medium can
-// still issue.
+// warnUnrecorded warns of a failure to log a certificate. The failure is not fatal, so that a CA on a read-only medium
+// can still issue certificates.
 func (r *issuing) warnUnrecorded(name string, err error) {
 	if err != nil {
 		r.call.Notice("warning: the CA cannot log the certificate of %s: %v; if it is stolen, revoke node:%[1]s and never reuse the name", name, err)
@@ -186,8 +186,8 @@ func (r *issuing) replaced(name string) (cert issued.Certificate, found bool) {
 	return cert, err == nil && cert.Name == name
 }
 
-// last returns the latest certificate for name. A certificate found only in the node's directory is used, and added
-// to the log, only if this CA signed it. Otherwise a node could choose its own tags.
+// last returns the latest certificate for name. It uses and logs a certificate from the node's directory only if this
+// CA signed it, because a node could otherwise choose its own tags.
 func (r *issuing) last(name string) (last issued.Certificate, found bool) {
 	last, found = r.record.Latest(name)
 	switch cert, exists := r.replaced(name); {
@@ -203,7 +203,7 @@ func (r *issuing) last(name string) (last issued.Certificate, found bool) {
 	return last, found
 }
 
-// renewal copies into leaf the settings of the last certificate that no flag overrides.
+// renewal returns leaf with the settings of last, except those that flags override.
 func (r *issuing) renewal(last issued.Certificate, leaf identity.Leaf) identity.Leaf {
 	switch had, gets := tagText(last.Tags), tagText(leaf.Tags); {
 	case len(last.Tags) == 0:
@@ -216,7 +216,7 @@ func (r *issuing) renewal(last issued.Certificate, leaf identity.Leaf) identity.
 	if !r.daysFrom.Given() {
 		lasted := max(day, last.X509.NotAfter.Sub(last.X509.NotBefore).Round(day))
 		if r.expiresWithCA(last.X509) {
-			lasted += day // the CA's expiry shortened it, and rounding must not shorten it further
+			lasted += day // the CA's expiry cut the lifetime short, so round up
 		}
 		leaf.Lifetime = lasted
 	}
@@ -287,8 +287,8 @@ func (r *issuing) writeClusterFiles(dir string) error {
 	if r.charter == nil {
 		return copyClusterFiles(r.call, r.ca, dir)
 	}
-	// A CA that has learnt its charter from the cluster lacks the gossip key. The node fetches the key when it joins,
-	// but needs some key to start.
+	// A CA that fetched its charter from the cluster lacks the gossip key. The node gets the real key when it joins,
+	// but needs a placeholder to start.
 	if r.charter.LacksGossipKey() && isAbsent(dir, identity.FileGossipKeys) {
 		if err := writeKey(filepath.Join(dir, identity.FileGossipKeys)); err != nil {
 			return err

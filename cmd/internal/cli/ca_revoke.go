@@ -70,7 +70,6 @@ func (o *caRevokeOptions) revokeByCharter(ctx context.Context, c *command.Invoca
 
 func (o *caRevokeOptions) file(name string) string { return filepath.Join(o.ca, name) }
 
-// revokeByList implements "ca revoke" for a cluster without a charter.
 func (o *caRevokeOptions) revokeByList(ctx context.Context, c *command.Invocation) error {
 	if len(c.Args) == 0 && !o.targetSource().Given() {
 		return usage("nothing to revoke; specify a NAME or serial:SERIAL, or use --agent or --join to publish the current list")
@@ -142,8 +141,8 @@ func (o *caRevokeOptions) lostEntries(c *command.Invocation) []string {
 	return lines
 }
 
-// reportLifted prints the entries that the earlier list has and the newly signed one lacks, because restoring an old
-// copy of the file can undo revocations by accident.
+// reportLifted prints the revocations that earlier contains and signed lacks. Restoring an old copy of the "revoked"
+// file can undo revocations by accident.
 func (o *caRevokeOptions) reportLifted(c *command.Invocation, signer *identity.Authority, earlier, signed []byte) {
 	kept := signer.Revoked(signed)
 	lifted := slices.DeleteFunc(signer.Revoked(earlier), func(line string) bool {
@@ -160,7 +159,8 @@ func (o *caRevokeOptions) lastSigned() []byte {
 	return signed
 }
 
-// sign adds more to the CA's list, and signs it so that it supersedes both the last signed list and the cluster's.
+// sign adds the lines in more to the CA's revocation list and signs it. The result supersedes both the last signed list
+// and the cluster's.
 func (o *caRevokeOptions) sign(signer *identity.Authority, more []string, ofCluster []byte) ([]byte, error) {
 	text, err := o.addToList(more)
 	if err != nil {
@@ -173,7 +173,6 @@ func (o *caRevokeOptions) sign(signer *identity.Authority, more []string, ofClus
 	return signed, nil
 }
 
-// signForCopying signs the list if the CA's key is available, and prints how to distribute it.
 func (o *caRevokeOptions) signForCopying(c *command.Invocation) {
 	c.Notice("no node has the list yet; to publish it, repeat the command with --agent NAME, or with --join HOST:PORT --identity DIRECTORY")
 	o.printCopyAdvice(c)
@@ -200,7 +199,6 @@ func (o *caRevokeOptions) printCopyAdvice(c *command.Invocation) {
 
 var errAdopted = errors.New("another copy of the CA has given the cluster a charter")
 
-// publish signs the list, sends it to the cluster, and reports the result for each node.
 func (o *caRevokeOptions) publish(ctx context.Context, c *command.Invocation) error {
 	signer, err := openAuthority(o.ca, o.Cluster)
 	if err != nil {
@@ -271,7 +269,7 @@ func membersIn(r api.PublicationReport) []string {
 func (o *caRevokeOptions) report(c *command.Invocation, r api.PublicationReport, entries []string) error {
 	rows := [][]cell{{{"NODE", faint}, {"STATUS", faint}, {"LACKS THE LIST BECAUSE", faint}}}
 	var lacking []string
-	// A temporary node learns of failed members through gossip, and those include the revoked nodes.
+	// Skip the revoked nodes, which a temporary node may list as failed members.
 	nodes := slices.DeleteFunc(slices.Clone(r.Nodes), func(n api.NodeList) bool { return slices.Contains(entries, "node:"+n.Node) })
 	for _, n := range nodes {
 		if o.json {
