@@ -39,7 +39,7 @@ type Config struct {
 	HTTP         server.HTTPConfig // HTTP gateway; disabled if Addr is empty
 	Monitor      string            // address of the monitor; disabled if empty
 	MonitorHosts []string          // host names that the monitor accepts
-	ReadyFile    string            // file that exists while the agent is ready; optional
+	ReadyFile    string            // file to create once the agent is ready; optional
 	Files        string            // directory for received files; empty: files are rejected
 
 	EventHandlers []eventhandler.Spec

@@ -92,7 +92,6 @@ func (q *queue) next(last uint64) (next *message) {
 	return next
 }
 
-// isNextInLane reports whether the order of m's lane allows m to start.
 func (q *queue) isNextInLane(m *message) bool {
 	if lane := q.lanes[m.lane]; lane != nil && lane.Front().Value.(*message).number < m.number {
 		return false

@@ -149,7 +149,6 @@ func subscribeFault(err error) *api.Fault {
 	return api.NewFault(code, "", fmt.Sprintf("cannot subscribe: %v", cmp.Or(errors.Unwrap(err), err)), err)
 }
 
-// emit passes an event to the client, and reports whether it succeeded before ctx was done.
 func (s *subscriber) emit(ctx context.Context, ev api.ListenerEvent) bool {
 	if s.opts.Sink != nil {
 		return s.awaitAnnounced(ctx) && s.opts.Sink.Put(ctx, ev)

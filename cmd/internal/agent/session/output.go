@@ -204,7 +204,6 @@ func (o *output) takeLocked() {
 	o.chargeLocked()
 }
 
-// advanceLocked records that a write has returned after n bytes.
 func (o *output) advanceLocked(n int) {
 	o.inWrite = false
 	o.rest = o.rest[n:]

@@ -106,7 +106,6 @@ type growth struct {
 	done        context.CancelFunc // called when the reservation has grown
 }
 
-// takeEmpty returns an empty reservation that can grow.
 func (r *largePool) takeEmpty(h *holder) *reservation {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -49,7 +49,6 @@ func (l *lineLimiter) admit(line string) (texts []string) {
 		linesPerPeriod, linePeriod, display.Duration(l.periodEnd.Sub(now)))}
 }
 
-// reportDropped logs the number of lines dropped since the last report.
 func (l *lineLimiter) reportDropped() {
 	l.mu.Lock()
 	notes := l.takeDroppedLocked()

@@ -46,7 +46,6 @@ func (w *lineWriter) flush() {
 	w.line = w.line[:0]
 }
 
-// stderrTail keeps the end of a worker's standard error.
 type stderrTail struct {
 	mu   sync.Mutex
 	tail shell.Tail

@@ -135,7 +135,6 @@ func (l *listener) begin(ctx context.Context, ev api.ListenerEvent) {
 	l.cfg.Attached(ev.Agent)
 }
 
-// keepReporting reports each change of the pool to the agent until ctx is done.
 func (l *listener) keepReporting(ctx context.Context) {
 	for ctx.Err() == nil {
 		changed := l.pool.changed.Next()
@@ -249,7 +248,6 @@ func (l *listener) accept(ctx context.Context, seq uint64, m api.Message) error 
 	return nil
 }
 
-// printOnce prints m, unless m is a redelivery that was already printed.
 func (l *listener) printOnce(m api.Message) error {
 	l.mu.Lock()
 	printed := l.printed[m.ID]
@@ -307,7 +305,7 @@ func (l *listener) answerFor(m api.Message, reply []byte, err error) api.Answer 
 		a.Verdict, what = api.NotStarted, "was rejected because the command could not start"
 	case m.Kind == api.KindRequest && exitCode(err) > 0:
 		a.ExitCode, a.Reply = exitCode(err), reply
-	case m.Kind != api.KindOutbox, !l.reports: // no special exit codes; an older agent does not support them
+	case m.Kind != api.KindOutbox, !l.reports: // exitNotNow and exitNever need a stored job and a newer agent
 	case exitCode(err) == exitNotNow:
 		a.Verdict = api.NotNow
 		a.Delay, what = requestedDelay(m, err)

@@ -76,7 +76,8 @@ func (s *stdioEnd) closeWrite() error {
 	}
 }
 
-// interrupt leaves standard output open, because ssh would otherwise kill this command before it reports the error.
+// interrupt leaves standard output open. If it closed, ssh would kill this command before the command could report the
+// error.
 func (s *stdioEnd) interrupt() {
 	s.cancel()
 	_ = s.in.Close()
