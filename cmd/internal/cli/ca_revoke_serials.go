@@ -14,9 +14,9 @@ import (
 	"github.com/parley-mesh/parley/internal/text/suggest"
 )
 
-// revocationLines converts the arguments of "ca revoke" into lines for the "revoked" file. If the CA's log is
-// complete, each name must be in it and is followed by the serials of its certificates. The serials stay revoked if
-// the name is later reused.
+// revocationLines converts the arguments of "ca revoke" into lines for the "revoked" file. If the CA's log is complete,
+// it rejects unknown names unless they are written as node:NAME. It then also revokes each name's certificates by
+// serial, so that they stay revoked if the name is reused.
 func revocationLines(c *command.Invocation, ca string, record *issued.Record) (lines []string, err error) {
 	listed, err := readRevoked(ca)
 	if err != nil {
@@ -101,7 +101,6 @@ func checkNotRevoked(ca, dir, name string, record *issued.Record) error {
 		name, file, caFlag(ca), filepath.Join(ca, issued.File))
 }
 
-// readRevoked returns the entries of the "revoked" file in dir. A missing file counts as empty.
 func readRevoked(dir string) (map[string]bool, error) {
 	b, err := readIdentityFile(filepath.Join(dir, identity.FileRevoked))
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {

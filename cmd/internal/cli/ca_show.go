@@ -76,7 +76,6 @@ func (o *caShowOptions) Run(_ context.Context, c *command.Invocation) error {
 	return nil
 }
 
-// lifeLeft returns the time left until an expiry, and its colour.
 func lifeLeft(from, until time.Time) (text, colour string) {
 	switch expiry.Of(from, until, time.Now()) {
 	case expiry.Expired:

@@ -79,7 +79,7 @@ func (o *addrOptions) Run(ctx context.Context, c *command.Invocation) error {
 		if f, ok := errors.AsType[*api.Fault](err); ok && f.Code == api.CodeUnknownNode {
 			member, err = findMemberAfterJoin(ctx, m, node)
 		}
-		for round := 0; round < 2 && member.Stale && member.Status == "alive"; round++ { // its services may keep changing
+		for round := 0; round < 2 && member.Stale && member.Status == "alive"; round++ { // bounded, because the node's services may keep changing
 			member, err = findMember(ctx, m, node)
 		}
 		if err != nil {
@@ -165,7 +165,7 @@ func endpoints(m api.Member) []endpoint {
 // spRoles are the roles that occur in service names, see sp.ServiceName.
 var spRoles = []string{"bus", "pair", "pair1", "pub", "pull", "push", "rep", "req", "respondent", "star", "sub", "surveyor"}
 
-// findEndpoint returns the endpoint called name. The role may be left out if there is only one.
+// findEndpoint returns the endpoint called name. name may omit the /ROLE suffix if that is unambiguous.
 func findEndpoint(m api.Member, name string) (endpoint, error) {
 	e, err := findListedEndpoint(m, name)
 	mailbox := []string{unicast.ServiceRep, unicast.ServicePull, unicast.ServicePlainRep, unicast.ServicePlainPull}
@@ -218,8 +218,8 @@ func findMember(ctx context.Context, m admin.Cluster, name string) (api.Member, 
 		quote(name), suggest.Hint(name, names, "\"parley members\" lists the nodes")), errors.New("unknown node"))
 }
 
-// findMemberAfterJoin is findMember for an agent that may still be joining. Members returns immediately, so it pings
-// first: a ping waits for the join, or reports that the agent is not ready.
+// findMemberAfterJoin is like findMember, for an agent that may still be joining. It pings node first, because Ping
+// waits for the join and Members does not.
 func findMemberAfterJoin(ctx context.Context, m admin.Cluster, node string) (api.Member, error) {
 	_, pingErr := m.Ping(ctx, api.SendOptions{Node: node})
 	member, err := findMember(ctx, m, node)

@@ -56,8 +56,8 @@ type eventsOptions struct {
 
 func (o *eventsOptions) Flags(f *command.Flags) {
 	o.AgentOptions.Flags(f)
-	// --exec has no configuration key, because a key in [events] would look like an agent setting, and the agent
-	// would ignore it.
+	// --exec has no configuration key. Users would expect the agent to run a command set in [events], but the agent
+	// ignores that table.
 	f.String(&o.exec, "exec", "run the shell `COMMAND` for each batch of events instead of printing them").SuggestFor(execGuesses...).
 		Alias("e").Verbatim().CommandLineOnly().Source(&o.execFrom)
 	f.Duration(&o.runTimeout, "timeout", "with --exec: stop a run that takes longer than `TIME`; 0: no limit").

@@ -68,7 +68,7 @@ func (o *groupsOptions) Run(ctx context.Context, c *command.Invocation) error {
 		members, err := m.Groups(ctx, group)
 		counting.Wait()
 
-		// Naming a group without members is an error that scripts rely on, but the group's jobs are still printed.
+		// For a group without members, print its jobs before returning the error, which scripts rely on.
 		if err != nil && faultOf(err).Code != api.CodeEmptyGroup {
 			return err
 		}
@@ -115,8 +115,8 @@ func (o *groupsOptions) print(c *command.Invocation, members []api.GroupMember, 
 	return nil
 }
 
-// noGroupsText explains an empty list of groups. If s belongs to a subscription group, the text points out the
-// difference.
+// noGroupsText explains an empty list of groups. If s has a group, the text adds that subscription groups are listed by
+// another command.
 func noGroupsText(s api.Subscription) string {
 	text := `no reachable node is in a group; start a worker with "parley listen --group NAME --exec COMMAND"`
 	if s.Group != "" {

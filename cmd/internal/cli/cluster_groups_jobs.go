@@ -21,7 +21,6 @@ type groupJobs struct {
 	Uncounted string `json:"uncounted,omitempty"`
 }
 
-// groupLines returns a line for each member, followed by the groups that have only jobs.
 func groupLines(members []api.GroupMember, stored backlog.Summary) (lines []groupLine) {
 	jobs := make(map[string]backlog.Jobs)
 	for _, g := range stored.Groups {

@@ -57,8 +57,8 @@ func (o *leaveOptions) Run(ctx context.Context, c *command.Invocation) error {
 	})
 }
 
-// leaveWithinGrace applies the default timeout to each step separately, so that an unresponsive agent is still
-// detected. It extends the timeout once if the agent reports that its shutdown needs longer.
+// leaveWithinGrace shuts the agent down when no --timeout was given. Each step gets the default timeout, to detect an
+// unresponsive agent. If the agent reports that its shutdown needs longer, the wait is extended once.
 func (o *leaveOptions) leaveWithinGrace(ctx context.Context, c *command.Invocation) error {
 	within := func(timeout time.Duration, do func(context.Context) error) error {
 		ctx, cancel := context.WithTimeout(ctx, timeout)

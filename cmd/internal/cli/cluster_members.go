@@ -174,7 +174,7 @@ func (o *membersOptions) rows(members []api.Member) [][]cell {
 	for _, m := range members {
 		since := age(m.Since)
 		if len(o.Join) > 0 && m.Status == "alive" {
-			since = "-" // a temporary node has just joined, so it does not know
+			since = "-" // a temporary node has just joined, so it does not know since when others are alive
 		}
 		addr := m.Addr
 		if m.Leaf {
