@@ -15,7 +15,8 @@ const (
 	// OutboxBytes limits an agent's outbox, excluding dead letters.
 	OutboxBytes = 256 << 20
 
-	// MaxLeaves is the default of --max-leaves. Two servers can then hold a fleet of 10,000 while the third is down.
+	// MaxLeaves is the default of --max-leaves. It lets two of three servers handle 10,000 leaves while the third is
+	// down.
 	MaxLeaves = 16384
 )
 

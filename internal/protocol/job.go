@@ -6,7 +6,7 @@ package protocol
 const FirstJobNumber = 1 << 60
 
 // The number of a shared job has its highest bit set, so an agent can tell from an ID which outbox to ask. The lowest
-// bit marks a job that would have been a plain message in a local outbox.
+// bit is set if the job was stored without job options.
 const (
 	sharedJobBit = 1 << 63
 	plainJobBit  = 1

@@ -2,11 +2,12 @@ package protocol
 
 import "strings"
 
-// LineageBytes is the length of the prefix of a group job's random ID that is kept when its dead letter is retried.
-// The retried job is a new message, but a member can still recognize a handler that is running the old one.
+// LineageBytes is how many leading bytes of a group job's random ID are kept when its dead letter is retried. The retry
+// is a new message, and the shared prefix lets a member detect that it is still running the old one.
 const LineageBytes = 8
 
-// JobLineage returns the part of a group job's message ID, "SENDER/HEX/NUMBER", that is the same after such a retry.
+// JobLineage returns the part of a group job's message ID, "SENDER/HEX/NUMBER", that is unchanged when its dead letter
+// is retried.
 func JobLineage(messageID string) string {
 	const randomDigits = 32
 	end := strings.LastIndexByte(messageID, '/')

@@ -24,10 +24,9 @@ const (
 	LevelCurrent = LevelJobIDs // the level of this release
 )
 
-// GossipDirectBroadcasts is the version of memberlist's delegate protocol from which a node accepts direct
-// best-effort broadcasts. A node announces it as the highest version that it understands, which every alive message
-// carries. The version that the node claims to speak stays 0, because earlier releases would otherwise reject its
-// state exchanges.
+// GossipDirectBroadcasts is the first version of memberlist's delegate protocol that supports direct best-effort
+// broadcasts. A node announces it as its maximum version, which every alive message carries. The node's current version
+// stays 0, because earlier releases would otherwise reject its state exchanges.
 const GossipDirectBroadcasts = 1
 
 func IsReserved(topic string) bool { return strings.HasPrefix(topic, "$") }
@@ -37,13 +36,13 @@ const (
 	TopicHello  = "$hello"  // asks for the peer's protocol level
 	TopicSplice = "$splice" // carries a connection through a relay
 	TopicCancel = "$cancel" // lists the calls that the sender has abandoned
-	TopicPushed = "$pushed" // asks how far the receiver has come in a series of pushes; an empty reply means unknown
+	TopicPushed = "$pushed" // asks for the receiver's position in a series of pushes; an empty reply means unknown
 )
 
 // Topics of package unicast.
 const (
 	TopicStream     = "$stream" // carries the frames of streams
-	TopicLine       = "$line"   // queues for a group member's slots, and releases them; see codec.Line
+	TopicLine       = "$line"   // requests and releases a group member's slots; see codec.Line
 	TopicGroupStats = "$groups" // returns a node's GroupStats as JSON
 	TopicQuery      = "$query"  // returns the state of the handler that a query has started; see HeaderQuery
 )
@@ -60,9 +59,9 @@ const (
 const (
 	TopicOutbox       = "$outbox"        // carries batches of stored messages
 	TopicOutboxJob    = "$outbox.job"    // carries one attempt of a group job
-	TopicOutboxResult = "$outbox.result" // asks for the result of such an attempt
+	TopicOutboxResult = "$outbox.result" // asks for the result of a group job's attempt
 	TopicOutboxRun    = "$outbox.run"    // asks about a running handler
-	TopicOutboxServed = "$outbox.served" // never sent; remains reserved to show that a mailbox has served group jobs
+	TopicOutboxServed = "$outbox.served" // never sent; reserving it marks a mailbox that has served group jobs
 )
 
 // Topics of packages pubsub, rekey and status.

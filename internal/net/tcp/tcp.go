@@ -12,12 +12,11 @@ import (
 	"github.com/parley-mesh/parley/internal/net/underlay"
 )
 
-// Keep-alive detects a vanished host only on an idle connection. With unacknowledged data, Linux retransmits for 15
-// minutes. TCP_USER_TIMEOUT shortens that, but it also closes the connection to a live peer that keeps its receive
-// window closed. It is therefore used only where the peer must read anyway. Where back-pressure is allowed, Watch
-// examines TCP_INFO instead.
+// Three mechanisms detect a vanished host. Keep-alive works only on an idle connection; with unacknowledged data, Linux
+// retransmits for 15 minutes. TCP_USER_TIMEOUT shortens that, but also disconnects a live peer that stops reading, so
+// it is used only where the peer must always read. Where back-pressure is allowed, Watch examines TCP_INFO instead.
 
-// KeepAlive gives a silent peer 15 s and three probes 5 s apart.
+// KeepAlive sends three probes, 5 s apart, after 15 s of silence.
 var KeepAlive = net.KeepAliveConfig{Enable: true, Idle: 15 * time.Second, Interval: 5 * time.Second, Count: 3}
 
 // VanishTime is how long a host may leave packets unacknowledged before it is considered gone.
@@ -52,8 +51,8 @@ func poll(interval time.Duration, holds func() bool, then func()) (stop func()) 
 	return func() { stopped.Store(true); timer.Stop() }
 }
 
-// Undelivered returns the number of written bytes that have not reached the peer's host but still can, or 0 if that
-// is unknown.
+// Undelivered returns the number of written bytes that are still waiting to reach the peer's host. It returns 0 if that
+// is unknown or the connection is dead.
 func Undelivered(conn net.Conn) int {
 	if isClosed(conn) { // the kernel still counts the bytes of a dead connection
 		return 0

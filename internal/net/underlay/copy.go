@@ -11,7 +11,9 @@ import (
 func Splice(a, b net.Conn, copyBytes func(to io.Writer, from io.Reader) (int64, error)) {
 	copyOneWay := func(to, from net.Conn) {
 		_, err := copyBytes(to, from)
-		if err == nil && CloseWrite(to) == nil { // keep the other direction open, because a pushing node waits for it to finish too
+		// Propagate the half-close and keep the other direction open, because a sender of pushes waits for that
+		// direction to finish.
+		if err == nil && CloseWrite(to) == nil {
 			return
 		}
 		_ = to.Close()

@@ -5,7 +5,7 @@ func PathsOf(router Router) Paths {
 	return paths
 }
 
-// InspectorOf returns the Inspector of a cluster's router. It panics for any other.
+// InspectorOf returns the Inspector of a cluster's router. It panics for any other router.
 func InspectorOf(router Router) Inspector { return router.(Inspector) }
 
 // LineagesOf returns router as Lineages. For a router that is not a cluster's, every lineage is empty.
@@ -25,7 +25,7 @@ func MachineOf(network Network) Machine {
 	return machine
 }
 
-// HostOf returns network as a Host, or nil if it is not one. Only simulated networks are.
+// HostOf returns network as a Host, or nil. Only simulated networks implement Host.
 func HostOf(network Network) Host {
 	host, _ := network.(Host)
 	return host

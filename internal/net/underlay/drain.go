@@ -10,7 +10,7 @@ import (
 )
 
 const (
-	drainQuiet = time.Second // a drain finishes after this long without data; the sender may be frozen or suspended
+	drainQuiet = time.Second // a drain finishes after this long without data, in case the sender is frozen
 	drainPoll  = drainQuiet / 20
 
 	// drainLimit bounds a drain whose context has no deadline, since the receiver may be frozen.
@@ -31,7 +31,7 @@ type PushSplices struct {
 
 type pushSplice struct {
 	sender net.Conn
-	steps  atomic.Uint64 // odd while bytes that were read are being written
+	steps  atomic.Uint64 // progress counter; odd while data from sender is being forwarded
 	done   chan struct{}
 }
 

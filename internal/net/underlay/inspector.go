@@ -9,11 +9,11 @@ import (
 
 // Inspector is the diagnostic interface of a cluster's Router.
 type Inspector interface {
-	// CheckRoute dials node as a message would, and makes it prove its name and instance. Each connection must be
-	// established within timeout, and has a few more seconds for the proof.
+	// CheckRoute dials node by the routes that a message would take, and verifies its name and instance. timeout limits
+	// each dial, and the verification gets a few more seconds.
 	CheckRoute(ctx context.Context, node string, timeout time.Duration) RouteCheck
 
-	// HomeError returns why a leaf without a home failed in its latest attempt to find one, or nil.
+	// HomeError returns the error of a leaf's latest attempt to find a home, or nil if it has one.
 	HomeError() error
 
 	// Away returns the names of the leaves that are listed as failed although their certificates are valid.
@@ -23,7 +23,7 @@ type Inspector interface {
 	Forgotten(name string) bool
 
 	// ManualCertificate returns the certificate with which a listed member signed its record, unless that certificate
-	// renews automatically or is revoked. It returns nil and expired for one that has expired.
+	// renews automatically or is revoked. For an expired certificate, it returns nil and true.
 	ManualCertificate(name string) (cert *x509.Certificate, expired bool)
 }
 
@@ -36,5 +36,5 @@ type RouteCheck struct {
 	DialErr  error // no connection was made
 	ProofErr error // a connection was made, but the node did not answer on it
 
-	Via string // after either error: the relay through which a live member answered
+	Via string // if DialErr or ProofErr is set: the relay through which the member did answer
 }

@@ -4,7 +4,7 @@ package underlay
 type Lineage struct {
 	Current uint64   // the instance that currently has the name; 0 if none
 	Former  []uint64 // the most recent instances that Current has replaced
-	Unknown bool     // the queried instance is neither of these, nor a known observer
+	Unknown bool     // the queried instance is not Current, in Former, or a known observer
 }
 
 // Lineages is a Router that knows which instances of a name were replaced.

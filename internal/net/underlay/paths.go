@@ -24,15 +24,15 @@ type Paths interface {
 	// Route returns the route of this node's latest connection to node. It does no I/O.
 	Route(node string) Route
 
-	// OuterAddr returns the address at which most other networks reach this node, which is a NAT-mapped address if
-	// the node has signed one.
+	// OuterAddr returns the address at which most other networks reach this node. That is its NAT-mapped address, if
+	// its signed record has one.
 	OuterAddr() netip.AddrPort
 
 	// Relays returns the few members that are most likely to connect this node to node.
 	Relays(node string) []string
 
-	// MayOffer reports whether this node's policy accepts a listed node as a provider of name. It uses the certificate
-	// in the node's gossip record, so it only selects candidates: the connection's own certificate must be checked too.
+	// MayOffer reports whether this node's policy accepts node as a provider of name. It checks the certificate in
+	// node's gossip record, so it only selects candidates: the connection's own certificate must be checked too.
 	MayOffer(node, name string) bool
 
 	// SetRelay sets whether this node uses relays and acts as one. The default is true.
@@ -44,8 +44,8 @@ type Paths interface {
 	// RelayLoad returns how many connections this node is relaying, and its limit.
 	RelayLoad() (copying, limit int)
 
-	// AddIdle registers closeIdle, which is called without locks when the relay via has no capacity for another
-	// connection from this node. The dial is then retried.
+	// AddIdle registers closeIdle, which frees capacity on a relay. It is called, without locks, with the name of a
+	// relay that has no capacity for another connection from this node. The dial is then retried.
 	AddIdle(closeIdle func(via string)) (remove func())
 
 	// AddActivitySource registers evidence of liveness for the failure detector, until remove is called.
@@ -67,8 +67,8 @@ type DialOptions struct {
 	IntermediariesFailed func(err error) // no intermediate node is left, but the direct dial may continue; err is nil if none was tried
 }
 
-// ErrRelayFull is wrapped in the error of a dial that a relay refused because it has reached its limit of connections
-// for this node, and none of them was idle.
+// ErrRelayFull is wrapped in the error of a dial that a relay refused because this node has too many connections
+// through it, none of them idle.
 var ErrRelayFull = errors.New("it has reached its limit of relayed connections for this node")
 
 // ErrNoRoute is wrapped in the error of a dial for which an intermediate node reported that it cannot reach the

@@ -28,7 +28,7 @@ type Router interface {
 // Substituter is a Router that closes the connections it has dialed when their route is lost, as after a change of
 // address.
 type Substituter interface {
-	// Substitute makes the Router close placeholderFor instead of conn, which has been passed to another process.
+	// Substitute makes the Router close standIn instead of conn, which has been passed to another process.
 	Substitute(conn, standIn net.Conn)
 }
 
@@ -40,7 +40,7 @@ type Spliced struct {
 	net.Conn
 	OnwardRoundTrip time.Duration // round-trip time beyond the relay, which the kernel cannot measure
 	Via             string        // name of the relay; "" for a proxy
-	Home            bool          // the relay is a home that connects to its leaf
+	Home            bool          // the relay is a home of the destination, which is a leaf
 }
 
 func (s *Spliced) CloseWrite() error { return CloseWrite(s.Conn) }

@@ -39,14 +39,13 @@ type Mark struct {
 	sent     time.Time
 	answered uint64 // Window.answered at that time
 	alone    bool   // nothing else was in flight
-	limited  bool   // the sender was using its window, so a low rate reflects the link
+	limited  bool   // at least half of the window was in use, so a low rate reflects the link
 }
 
 // Size returns the current window, in bytes.
 func (w *Window) Size() int {
-	// The path's round trip includes this sender's own queue. A multiple of it would never limit that queue, and
-	// TCP's slow start would overflow the link's buffer. An extra quarter is still enough to compete with other
-	// traffic.
+	// Add only a quarter to w.path, which is enough to compete with other traffic. w.path includes this sender's own
+	// queue, so a larger multiple would never limit that queue, and TCP's slow start would overflow the link's buffer.
 	span := max(roundTrips*w.answer, w.path*5/4) + slack
 	return int(min(max(w.rate*span.Seconds(), Min), Max))
 }
@@ -60,8 +59,8 @@ func (w *Window) InFlight() int { return w.inFlight }
 // the link is busy while one is being answered.
 func (w *Window) HasCapacity() bool { return w.messages < 2 || w.inFlight < w.Size() }
 
-// SetRoundTrip sets the transport's smoothed round-trip time. That includes queues that other traffic has filled;
-// without it, a sender would yield to such traffic until it starves.
+// SetRoundTrip sets the transport's smoothed round-trip time, which includes queueing caused by other traffic. Without
+// it, the window would keep shrinking under such traffic until the sender starves.
 func (w *Window) SetRoundTrip(d time.Duration) { w.path = d }
 
 // Sent records a sent message. The caller must pass the result to Answered or Lost.
