@@ -79,7 +79,8 @@ func (o *addrOptions) Run(ctx context.Context, c *command.Invocation) error {
 		if f, ok := errors.AsType[*api.Fault](err); ok && f.Code == api.CodeUnknownNode {
 			member, err = findMemberAfterJoin(ctx, m, node)
 		}
-		for round := 0; round < 2 && member.Stale && member.Status == "alive"; round++ { // bounded, because the node's services may keep changing
+		// The retries are bounded, because the node's services may keep changing.
+		for round := 0; round < 2 && member.Stale && member.Status == "alive"; round++ {
 			member, err = findMember(ctx, m, node)
 		}
 		if err != nil {

@@ -70,7 +70,7 @@ func (p *Program) arrange(args []string) ([]string, error) {
 	return slices.Concat(out, []string{"--"}, words), nil
 }
 
-// unfold replaces the two words of a folded command, such as "sp survey", with its top-level name.
+// unfold replaces a subcommand alias such as "sp survey" with the top-level command's name (see Command.Folded).
 func (p *Program) unfold(args []string) []string {
 	known := allFlagsByName(p.Commands...)
 	var at []int // indexes of the first two words
@@ -110,7 +110,7 @@ func (p *Program) findCommand(args []string) (*Command, error) {
 	case isUnknown:
 		return nil, Usage("%v; %s", unknown, cmp.Or(p.foreignFlag("", unknown.name), `"parley help" lists the commands`))
 	case p.areDaemonFlags(flags):
-		// The values are not repeated, because they may be secrets.
+		// Do not echo the values, which may be secrets.
 		return nil, Usage(`missing command; to run a node, put these flags after "parley %s"`, p.Daemon)
 	default:
 		return nil, Usage(`missing command; "parley help" lists the commands`)
@@ -194,8 +194,8 @@ func (g givenFlag) spell() ([]string, error) {
 	return values, nil
 }
 
-// scan splits args into words and flags. On an error it returns those that precede it, except that errHelp does not
-// stop the scan.
+// scan splits args into positional words and flags. On an error it returns what it has parsed so far. After --help it
+// continues, and returns errHelp.
 func scan(args []string, known map[string]*flag) (words []string, flags []givenFlag, err error) {
 	for len(args) > 0 {
 		arg := args[0]

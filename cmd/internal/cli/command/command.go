@@ -36,7 +36,7 @@ type Command struct {
 	// environment variables and configuration keys.
 	Folded []Fold
 
-	// TopLevel puts the keys of all flags at the top of the configuration file, as for global flags.
+	// TopLevel puts the command's configuration keys at the top level of the file, instead of in a table.
 	TopLevel bool
 
 	// Dangerous marks a command that destroys data or takes something out of service. It is never suggested for a
@@ -55,7 +55,7 @@ type Command struct {
 	flags  []*flag             // for metadata only; bound to options that are never run
 }
 
-// A Fold makes the top-level command Command available as the subcommand Name.
+// A Fold gives a top-level command a second name as a subcommand of another.
 type Fold struct{ Name, Command string }
 
 // Many is the MaxArgs of a command that takes any number of arguments.

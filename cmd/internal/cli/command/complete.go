@@ -52,7 +52,6 @@ func (p *Program) complete(ctx context.Context, console *Console, before []strin
 	}
 }
 
-// candidates returns the possible completions after the words in before.
 func (p *Program) candidates(ctx context.Context, c *Invocation, before []string) []string {
 	ctx, cancel := context.WithTimeout(ctx, completionTime)
 	defer cancel()

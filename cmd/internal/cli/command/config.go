@@ -35,8 +35,8 @@ type Table struct {
 	Guesses []string
 }
 
-// TableLabel returns the label for the [[name]] table at index i in messages, such as handler[1] for the first. It
-// uses the file's spelling of name.
+// TableLabel returns how error messages refer to the [[name]] table at index i, such as handler[1] for index 0. It uses
+// the file's spelling of name.
 func (c *Invocation) TableLabel(name string, i int) string { return tableLabel(c.file.typed[name], i) }
 
 func tableLabel(typed string, i int) string { return fmt.Sprintf("%s[%d]", typed, i+1) }
@@ -144,8 +144,8 @@ func (s schema) read(path string) (configFile, error) {
 	return file, nil
 }
 
-// texts validates the keys of one table and returns their values as text. For an element of an array of tables,
-// prefix is the array's name as spelled in the file, and label also includes the index.
+// texts validates the keys of one table and returns their values as text. masked is the same table after
+// maskRespeltNumbers. Within an array of tables, prefix is like "handler." and label is like "handler[1].".
 func (s schema) texts(raw, masked rawValues, prefix, label string) (keyValues, error) {
 	all := make(keyValues)
 	for _, key := range slices.Sorted(maps.Keys(raw)) {
@@ -171,8 +171,7 @@ func (s schema) texts(raw, masked rawValues, prefix, label string) (keyValues, e
 	return all, nil
 }
 
-// takesText reports whether the flag's value is text, so that a value that TOML parses as a number could lose its
-// spelling.
+// takesText reports whether the flag takes text, which must keep its spelling even if it looks like a number.
 func (f *flag) takesText() bool {
 	_, isString := f.field.(*string)
 	return (isString || f.isList()) && f.placeholder() != "TIME" && f.placeholder() != "PORT"

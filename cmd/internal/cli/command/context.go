@@ -220,8 +220,8 @@ func CompleteContexts(_ context.Context, c *Invocation) []string {
 	return all
 }
 
-// applyContext adds the selected context's assignments to all. It drops cluster settings from lower-precedence
-// sources, so that the settings of two clusters never mix.
+// applyContext adds the selected context's settings to all. It drops cluster settings from lower-precedence sources, so
+// that the settings of two clusters never mix.
 func (c *Invocation) applyContext(all assignments) error {
 	c.Selected = Context{}
 	name, selection := all.value(contextFlag), all[contextFlag]
