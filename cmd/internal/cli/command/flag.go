@@ -110,7 +110,7 @@ func (f Flag[T]) Dangerous() Flag[T] {
 	return f
 }
 
-// SuggestFor lists names that users guess for the flag or its key. Unlike aliases, they are rejected, with a suggestion.
+// SuggestFor lists likely wrong names for the flag or its key. Using one is an error that suggests this flag.
 func (f Flag[T]) SuggestFor(guesses ...string) Flag[T] {
 	f.d.guesses = append(f.d.guesses, guesses...)
 	return f
@@ -151,8 +151,8 @@ func (f Flag[T]) KeepSpace() Flag[T] {
 	return f
 }
 
-// Verbatim is for message bodies and shell commands. It implies KeepSpace, and quotes and white space are not trimmed
-// from the flag's environment variable.
+// Verbatim is for message bodies and shell commands. It implies KeepSpace, and also keeps quotes and white space in the
+// flag's environment variable.
 func (f Flag[T]) Verbatim() Flag[T] {
 	f.d.verbatim = true
 	return f.KeepSpace()
@@ -171,7 +171,8 @@ type flag struct {
 	hidden, global, commandLineOnly bool
 	keepSpace, verbatim             bool
 	takesInvitation, dangerous      bool
-	selectsJSON                     bool // errors are printed as JSON too
+	// selectsJSON marks the --json flag, which also makes errors print as JSON.
+	selectsJSON bool
 
 	normalize func(value string) ([]string, error) // validates and normalizes one value; may be nil
 	complete  Completer
@@ -193,7 +194,6 @@ func (f *flag) isList() bool {
 	return ok
 }
 
-// values returns the content of the field as text.
 func (f *flag) values() []string {
 	switch field := f.field.(type) {
 	case *string:

@@ -116,13 +116,13 @@ const invitationPlace = `pass an invitation as the value of --join to "parley ag
 var errMangled = errors.New("the value is not an address, and may be an encoded or truncated invitation; " +
 	`pass it exactly as "parley ca invite" prints it, including "parley1" and the plus sign`)
 
-// mayBeInvitation reports whether a seed looks like an invitation without its prefix, which is what a double click
-// selects.
+// mayBeInvitation reports whether a seed looks like an invitation without its prefix. Copying an invitation by
+// double-clicking it omits the prefix.
 func mayBeInvitation(seed string) bool {
 	return !isCommandSeed(seed) && !strings.Contains(seed, "://") && redact.HasLongWord(seed)
 }
 
-// redactUsage replaces a usage error that might quote part of an invitation.
+// redactUsage returns err, or a safe replacement if err might quote part of an invitation.
 func redactUsage(args []string, err error) error {
 	for _, arg := range args {
 		before, _, _ := strings.Cut(arg, ",")

@@ -50,7 +50,6 @@ var typed = regexp.MustCompile(`"parley\b[^"]*"|--[a-z][a-z0-9-]*|PARLEY_[A-Z_]+
 
 var escapeMarkdown = strings.NewReplacer("*", `\*`, "<", `\<`, "$", `\$`, "~", `\~`).Replace
 
-// inline returns a line of help as Markdown.
 func inline(text string) string {
 	var b strings.Builder
 	done := 0

@@ -25,8 +25,8 @@ func addEntry(sections []Section, title string, e Entry) []Section {
 	return sections
 }
 
-// paragraphs joins the lines of each paragraph of prose. An empty line, an indented line or a list item starts a new
-// element.
+// paragraphs splits prose into paragraphs, each joined into one line. Empty and indented lines stay separate, and a
+// list item starts a new paragraph.
 func paragraphs(prose string) (all []string) {
 	open := false
 	for line := range strings.Lines(prose) {
@@ -49,7 +49,6 @@ type Topic struct {
 	Sections      []Section
 }
 
-// topics returns the topics of "parley help", the full help first.
 func (p *Program) topics() []Topic {
 	return append([]Topic{{"all", "all commands with their summaries", p.page()}}, p.Topics...)
 }

@@ -23,8 +23,8 @@ type Program struct {
 	Examples    string   // one "$ COMMAND" per line
 	Topics      []Topic
 
-	// Daemon is the command that runs the program in the foreground. It is suggested when a command line has its
-	// flags but no command. It may be empty.
+	// Daemon is the name of the command that runs a node, or "". Errors suggest it when the user passes its flags
+	// without a command.
 	Daemon string
 
 	// Tables are the arrays of tables that the configuration file may have.
@@ -194,7 +194,7 @@ func (c *Invocation) checkArgs() error {
 	}
 	switch _, isSwitch := ParseSwitch(extra); {
 	case len(c.Args) == command.MaxArgs+1 && slices.Contains(c.Args, "json") && command.HasFlag("json"):
-		extra, hint = "json", hint+"; or did you mean --json?" // as after "send -o", which takes no value
+		extra, hint = "json", hint+"; or did you mean --json?" // as in "send -o json", where -o takes no value
 	case strings.Contains(wanted, "BODY"): // any word may be part of the body
 	case isSwitch && len(extra) > 1:
 		hint = "write a boolean flag as --FLAG or --FLAG=false"

@@ -59,8 +59,8 @@ type flagKey struct {
 
 func keyOf(f *flag) flagKey { return flagKey{f.synopsis(), f.meaning(), f.global, f.commandLineOnly} }
 
-// globalFlags returns the flags that select an agent or a cluster, or that have one variable for all commands.
-// If commands describe such a flag differently, it returns the most common description.
+// globalFlags returns the flags that select an agent or a cluster, and those declared Global. If a flag's description
+// differs between commands, the most common one is used.
 func (p *Program) globalFlags() (all []*flag) {
 	uses := make(map[flagKey]int)
 	for _, c := range withSubcommands(p.Commands...) {
@@ -104,7 +104,7 @@ func (m *markdown) command(c *Command, described map[flagKey]string) {
 	m.commandFlags(c, described)
 }
 
-// commandFlags describes the flags of c that are not yet in described and adds them. It links to the others.
+// commandFlags writes the flags of c. It links to those in described, and describes and records the rest.
 func (m *markdown) commandFlags(c *Command, described map[flagKey]string) {
 	own := make(map[string][]*flag) // by heading
 	var links []Section             // by the title of the section that describes the flags
@@ -113,7 +113,7 @@ func (m *markdown) commandFlags(c *Command, described map[flagKey]string) {
 		if title == "" {
 			described[keyOf(f)] = c.fullName()
 		}
-		// The daemon's table is complete, because it is also the reference for the configuration file.
+		// Repeat the global flags for the agent, whose table is also the reference for the configuration file.
 		if title == "" || title == globalTitle && len(c.CommonFlags) > 0 {
 			own[c.headingOf(f)] = append(own[c.headingOf(f)], f)
 		} else {
@@ -140,7 +140,7 @@ func (m *markdown) commandFlags(c *Command, described map[flagKey]string) {
 
 var trailingDefault = regexp.MustCompile(`^(.*) \(default: (.*)\)$`)
 
-// flags writes a table of flags. table is their table in the configuration file.
+// flags writes a Markdown table of flags. table is the name of their table in the configuration file.
 func (m *markdown) flags(heading, table string, flags []*flag) {
 	m.header(heading, "Meaning", "Default", "Variable")
 	for _, f := range flags {
