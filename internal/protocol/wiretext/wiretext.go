@@ -74,8 +74,8 @@ const (
 	Failed        = "%s failed (%s): "                                   // a format: the operation, then the outcome
 )
 
-// Parts of the faults and job states that report a denial by the policy, in addition to Forbidden. Agents up to
-// release 0.5 have no field for that.
+// Parts of the faults and job states that report a denial by the policy, in addition to Forbidden. Agents up to release
+// 0.5 report denials only as text.
 const (
 	GroupReserved       = "the policy reserves the group for other nodes"
 	MemberExcluded      = "this node's policy does not let "
@@ -84,7 +84,7 @@ const (
 	ResultForbidden     = "to read the result, "
 )
 
-// Parts of the errors and warnings in a node's status report, which the doctor of another node reads.
+// Parts of the errors and warnings in a node's status report, which "parley doctor" parses.
 const (
 	PeerRefused      = "is refused: "
 	HandshakeStalled = "the handshake stalled"

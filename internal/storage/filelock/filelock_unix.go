@@ -35,8 +35,8 @@ func Acquire(path string) (*Lock, error) {
 			_ = f.Close()
 			return nil, fmt.Errorf("lock %s: %w", path, err)
 		}
-		// The previous holder may have removed the file since it was opened.
-		// A lock on that file would exclude no other process.
+		// Check that the file is still at path, because the previous holder may have removed it. A lock on a removed
+		// file excludes nobody.
 		mine, err := f.Stat()
 		if err != nil {
 			_ = f.Close()

@@ -11,8 +11,8 @@ func WriteFile(path string, mode fs.FileMode, b []byte) error {
 	return writeFile(OS{}, path, mode, b, func(File) {})
 }
 
-// WriteFileForOwner is like WriteFile, for a directory that a service shares with commands. If root writes the file,
-// the directory's owner becomes its owner, and so can still read it.
+// WriteFileForOwner is like WriteFile, for a directory that a service shares with commands. If the caller is root, it
+// assigns the file to the directory's owner, so that the service can still read it.
 func WriteFileForOwner(path string, mode fs.FileMode, b []byte) error {
 	return writeFile(OS{}, path, mode, b, func(f File) { chownToDirOwner(filepath.Dir(path), f) })
 }

@@ -11,8 +11,8 @@ import (
 	"github.com/google/btree"
 )
 
-// pair is a key, with its value stored between the slice's length and capacity. A Map can have millions of pairs, and
-// this halves their overhead.
+// pair stores a key and its value in one slice: the key up to the length, and the value up to the capacity. That halves
+// the overhead, which matters with millions of pairs.
 type pair []byte
 
 func (p pair) key() []byte   { return p[:len(p):len(p)] }

@@ -11,7 +11,6 @@ import (
 	"time"
 )
 
-// browserTimeout is the time after which a wait for the browser fails the test.
 const browserTimeout = 3 * time.Minute
 
 // Browser is one tab of a headless Chromium, driven by the DevTools protocol over pipes.
@@ -107,7 +106,7 @@ func (b *Browser) Call(method string, params Object) Reply {
 	}
 }
 
-// Eval returns the value of a script in the page.
+// Eval evaluates script in the page and returns its value.
 func (b *Browser) Eval(script string) any {
 	b.Helper()
 	return b.Call("Runtime.evaluate", Object{"expression": script}).Result.Value

@@ -34,7 +34,7 @@ func Pattern(n int) []byte {
 	return b
 }
 
-// Fill writes until the kernel accepts no more, not even a byte.
+// Fill writes to conn until the kernel's buffers are completely full.
 func Fill(t *testing.T, conn net.Conn) {
 	t.Helper()
 	for _, size := range []int{64 << 10, 1} {

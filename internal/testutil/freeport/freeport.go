@@ -22,7 +22,7 @@ const (
 	blockSize = 500
 )
 
-// ownBlock returns this process's block. Each process needs its own, because go test runs several packages
+// ownBlock returns this process's block of ports. Each process needs its own, because go test runs several packages
 // concurrently.
 var ownBlock = sync.OnceValues(claimBlock)
 
@@ -59,8 +59,8 @@ func (b *block) next() (string, error) {
 func loopback(port int) string { return fmt.Sprintf("127.0.0.1:%d", port) }
 
 func isFree(addr string) bool {
-	// A child that is forked during the probe would keep the port until its exec. On macOS, package net
-	// takes this lock itself, and a second RLock could deadlock.
+	// Block forks, because a child that is forked during the probe would keep the port open until its exec. On macOS,
+	// package net takes ForkLock itself, and a second RLock could deadlock.
 	if runtime.GOOS == "linux" {
 		syscall.ForkLock.RLock()
 		defer syscall.ForkLock.RUnlock()

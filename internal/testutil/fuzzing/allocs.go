@@ -13,17 +13,17 @@ import (
 // tries is how many exact measurements must exceed the limit before a check fails.
 const tries = 20
 
-// Allocs runs f, which processes input bytes, and fails the test if f allocates more than twice that plus 64 KiB.
-// Other goroutines and cold pools can inflate a measurement, so if the limit is exceeded, Allocs reruns f and uses
-// the minimum. Under the race detector it only runs f.
+// Allocs runs f, and fails the test if f allocates more than 2*input bytes plus 64 KiB. Other goroutines and cold pools
+// can inflate a measurement, so if the limit is exceeded, Allocs reruns f and uses the minimum. Under the race detector
+// it only runs f.
 func Allocs(t testing.TB, input int, f func()) {
 	t.Helper()
 	AllocsWithin(t, 2*input+64<<10, f)
 }
 
-// LibraryAllocs is like Allocs, for code that uses net/url, encoding/json or crypto/x509. Those may allocate a
-// structure for every two bytes, so generated inputs may cost 128 times their size, which still catches a trusted
-// length field. Seed inputs keep the limit of Allocs, except in a run with mutants.
+// LibraryAllocs is like Allocs, for code that uses net/url, encoding/json or crypto/x509, which may allocate a
+// structure for every two bytes. While fuzzing or running mutants, it allows 128 times the input size, which still
+// catches a trusted length field. Otherwise it applies the limit of Allocs.
 func LibraryAllocs(t testing.TB, input int, f func()) {
 	t.Helper()
 	if flag.Lookup("test.fuzzworker").Value.String() == "true" || mutants() > 0 {

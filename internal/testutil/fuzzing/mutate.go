@@ -19,7 +19,7 @@ var generators sync.Map
 // Add adds a seed input to the corpus of f, like f.Add. With PARLEY_TEST_COUNT=N it also adds N mutants of the input,
 // which depend only on the input, its position in the target and [testwait.Seed].
 //
-// That makes a fuzz run repeatable, which Go's engine does not offer. The mutations are not guided by coverage.
+// Unlike Go's fuzzing engine, this is repeatable, but the mutations are not guided by coverage.
 func Add(f *testing.F, input ...any) {
 	f.Helper()
 	add(f, mutants(), input)

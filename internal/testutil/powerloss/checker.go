@@ -21,13 +21,13 @@ type Checker struct {
 	disk     *Disk
 	restart  func(root string) string
 	expected []string
-	states   map[string]string // the results of restart, by image
+	states   map[string]string // caches the result of restart for each image
 }
 
-// Check returns a Checker for disk, which starts with the first call of [Checker.Expect].
+// Check returns a Checker for disk. Checking starts with the first call of [Checker.Expect].
 //
-// restart opens the files that a power loss has left in root, and describes their contents or the error. It may change
-// the files. Check creates root next to the root of the disk.
+// restart must open the files that a power loss has left in root, and describe their contents or the error. It may
+// change the files. root is a temporary directory next to the disk's root.
 func Check(t TB, disk *Disk, restart func(root string) (state string)) *Checker {
 	return &Checker{t: t, disk: disk, restart: restart, states: make(map[string]string)}
 }

@@ -16,7 +16,7 @@ type Crash struct {
 	// atomically, so code need not recover from that, but it must not return wrong data.
 	TearsSector bool
 
-	// HasHole is true if data has reached a file although data that was written to it earlier has not.
+	// HasHole is true if a later write to a file has survived but an earlier one has not.
 	HasHole bool
 
 	survivors []*change // the changes that have reached the disk, including the remains of a torn write
