@@ -241,8 +241,8 @@ func (o *contextAddOptions) takeInvitation(c *command.Invocation) (i *charter.In
 	return i, nil
 }
 
-// openCredentials validates the credentials, or creates them from the invitation. With a charter it also joins once,
-// so that the identity remembers the members.
+// openCredentials validates the credentials, or creates them from the invitation. If the cluster has a charter, it also
+// joins once, so that the members' addresses are saved with the identity.
 func (o *contextAddOptions) openCredentials(ctx context.Context, c *command.Invocation, credentials command.GossipOptions, i *charter.Invitation) error {
 	node := cluster.Config{RetryJoin: o.saved.Join, SeedCommand: seedCommands(o.saved.Join), Logger: warningLog(c)}
 	if i != nil {

@@ -75,7 +75,7 @@ type copied struct {
 	Size     int64   `json:"size"`
 	Bytes    int64   `json:"bytes"` // same as Size, kept for compatibility
 	SHA256   string  `json:"sha256"`
-	TimeKept *bool   `json:"time_kept,omitempty"` // with --preserve
+	TimeKept *bool   `json:"time_kept,omitempty"` // the modification time was preserved; nil without --preserve
 	Resumed  int     `json:"resumed"`             // attempts after the first
 	Millis   float64 `json:"time_ms"`
 }

@@ -12,7 +12,7 @@ import (
 // Source is where the value of a flag came from. A greater Source takes precedence.
 type Source int
 
-// A value from a context has the source that selected the context.
+// The sources, in increasing precedence. A value from a saved Context has the source that selected the Context.
 const (
 	FromDefault Source = iota
 	FromFile

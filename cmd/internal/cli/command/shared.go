@@ -9,8 +9,6 @@ import (
 	"github.com/parley-mesh/parley/internal/control/socket"
 )
 
-// This file has the flags that many commands share.
-
 // These are the help headings of the shared flags.
 const (
 	AgentHeading = "Local agent and settings"
@@ -126,7 +124,7 @@ func (o *GossipOptions) FlagsUnder(f *Flags, security, cluster string) {
 
 // JoinOptions let a command work without a local agent, as a temporary node.
 type JoinOptions struct {
-	Join     []string // seeds; none: use the local agent
+	Join     []string // seeds; if empty, the local agent is used
 	JoinFrom Source
 	Verbose  bool
 	GossipOptions

@@ -38,11 +38,11 @@ func SkipEchoes(first os.Signal, signals <-chan os.Signal, done <-chan struct{})
 // echoTick is the unit for measuring the window in which another signal counts as a duplicate.
 const echoTick = 10 * time.Millisecond
 
-// skipEchoes discards duplicate signals that arrive immediately after first. For example, timeout(1) signals the
-// process and then its process group.
+// skipEchoes discards duplicates of the signal first. They arise, for example, because timeout(1) signals a process and
+// then its process group.
 //
-// The window is counted in ticks, which a starved or stopped process misses, so a duplicate that is read late is
-// still discarded. The window is shorter for Ctrl-C, which a person may repeat quickly.
+// The window for duplicates is counted in ticks, so that it does not run out while the process is starved or stopped.
+// It is shorter for Ctrl-C, which a person may repeat quickly.
 func skipEchoes(first os.Signal, signals <-chan os.Signal, ticks <-chan time.Time, done <-chan struct{}) {
 	left := time.Second / echoTick
 	if first == os.Interrupt {
@@ -65,10 +65,10 @@ func Interruptible(ctx context.Context, do func(context.Context) error) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	signals := make(chan os.Signal, 2)
-	// SIGHUP is an interrupt too. Commands of "listen --exec" run in their own process groups, and would otherwise
-	// outlive the terminal.
+	// Treat SIGHUP as an interrupt too. Otherwise the child processes of "listen --exec", which have their own process
+	// groups, would outlive the terminal.
 	signal.Notify(signals, os.Interrupt, syscall.SIGTERM)
-	if !signal.Ignored(syscall.SIGHUP) { // nohup ignores it
+	if !signal.Ignored(syscall.SIGHUP) { // nohup ignores SIGHUP
 		signal.Notify(signals, syscall.SIGHUP)
 	}
 	defer signal.Stop(signals)

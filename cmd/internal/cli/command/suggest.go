@@ -12,7 +12,7 @@ import (
 
 // This file chooses the spelling suggestions for unknown commands, flags and keys. It never suggests a dangerous one.
 
-// commandHint returns the hint to append to an unknown-command error. The candidates are commands and folded.
+// commandHint returns the hint to append to an unknown-command error.
 func commandHint(word string, commands []*Command, folded map[string]*Command, otherwise string) string {
 	var safe []string
 	for _, c := range commands {

@@ -164,9 +164,8 @@ func repeatsKey(line string, before []string) bool {
 
 var tomlToken = regexp.MustCompile(`[\w.+-]+`)
 
-// maskRespeltNumbers replaces with nan each number that would print differently from how it is written, such as 1.10
-// or 0x10. The decoder does not keep a number's spelling, so decoding the masked document reveals which keys are
-// affected.
+// maskRespeltNumbers replaces numbers such as 1.10 or 0x10, whose spelling the decoder would lose, with nan. Decoding
+// the masked document then reveals which keys are affected.
 func maskRespeltNumbers(doc string) string {
 	return tomlToken.ReplaceAllStringFunc(doc, func(token string) string {
 		var number any

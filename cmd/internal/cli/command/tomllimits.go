@@ -13,8 +13,8 @@ const maxTOMLFile = 1 * fsutil.MiB
 // Package toml copies the whole path of a key for each of its parts, and recurses into arrays.
 // These limits keep its time and memory linear.
 const (
-	maxTOMLDepth = 8      // tables, parts of dotted keys, and arrays together
-	maxTOMLPath  = 256    // bytes of a key with the names of its tables
+	maxTOMLDepth = 8      // combined nesting of tables, dotted keys and arrays
+	maxTOMLPath  = 256    // bytes in a key, including the names of its tables
 	maxTOMLKeys  = 10_000 // keys, tables and arrays
 )
 
@@ -26,9 +26,9 @@ func (p tomlPath) plus(q tomlPath) tomlPath { return tomlPath{p.depth + q.depth,
 // checkTOMLLimits returns an error if doc exceeds a limit. It does not validate the syntax.
 func checkTOMLLimits(doc string) error {
 	var (
-		table    tomlPath   // of the last [header]
-		open     []tomlPath // of the arrays and inline tables that are open
-		value    tomlPath   // of the value that comes next
+		table    tomlPath   // path of the last [header]
+		open     []tomlPath // paths of the unclosed arrays and inline tables
+		value    tomlPath   // path of the next value
 		word     tomlPath   // the dots and bytes since the last delimiter
 		inHeader bool
 		assigned bool // the line's = has been seen
@@ -91,7 +91,6 @@ func checkTOMLLimits(doc string) error {
 	return nil
 }
 
-// tomlExcess describes the limit that is exceeded, or returns "".
 func tomlExcess(value tomlPath, depth, keys int) string {
 	switch {
 	case depth > maxTOMLDepth:
