@@ -16,8 +16,8 @@ const (
 	idleShown = 3 * time.Second // time without progress before the line reports a stall
 )
 
-// progressLine keeps one line of a terminal up to date with the transfers of a file.
-// Its methods may be called concurrently. A nil progressLine shows nothing.
+// progressLine shows the progress of one file's transfers on one line of a terminal. Its methods may be called
+// concurrently. erase and whileErased also work on a nil progressLine.
 type progressLine struct {
 	name string
 	size int64

@@ -105,8 +105,7 @@ func (r *copyRun) copyOne(ctx context.Context, s *files.Sender) error {
 	return r.copyToNode(ctx, s, line)
 }
 
-// showProgress makes s report its waits and retries. On a terminal it also returns a progress line, and otherwise
-// nil.
+// showProgress makes s report its waits and retries. It returns the progress line, or nil if none is shown.
 func (r *copyRun) showProgress(s *files.Sender) (line *progressLine) {
 	c := r.call
 	if terminal.IsTerminal(c.Stderr) && !r.json {
@@ -158,7 +157,7 @@ func (r *copyRun) copyToGroup(ctx context.Context, s *files.Sender, line *progre
 	if err := cmp.Or(printReceipt(r.call, lines, r.json), context.Cause(ctx)); err != nil {
 		return err
 	}
-	if f := api.PartialView("cp", result.Unreached, missed-1, len(lines)-1); f != nil { // one line describes the partial view rather than a node
+	if f := api.PartialView("cp", result.Unreached, missed-1, len(lines)-1); f != nil { // subtract the line that reports the partial view
 		return f
 	}
 	members := counted(len(lines), "member") + " of " + r.node

@@ -93,7 +93,6 @@ func (o *pingOptions) showProbes(ctx context.Context, c *command.Invocation, to 
 	return rtt.show(ctx, c, api.Pair{From: o.from, To: to.Node})
 }
 
-// pingAll pings until --count or an interrupt, and prints the statistics.
 func (o *pingOptions) pingAll(ctx context.Context, c *command.Invocation, m admin.Cluster, to api.SendOptions) error {
 	if !o.json {
 		c.Notice("PING %s", to.Node)

@@ -21,8 +21,8 @@ const closeTime = time.Second
 
 // localOptions are the flags of a command that calls the local agent.
 //
-// A command with a different --timeout, or none, declares the flags of AgentOptions itself. A command with --wait
-// stores that flag in wait.
+// A command with a different --timeout, or none, calls AgentOptions.Flags instead of localOptions.Flags. A command that
+// has --wait binds it to the wait field.
 type localOptions struct {
 	command.AgentOptions
 	timeout time.Duration
@@ -131,9 +131,8 @@ func (o *clusterOptions) dial(ctx context.Context, c *command.Invocation) (*agen
 	})
 }
 
-// directory calls do with the service directory of the local agent or, with --join, of a temporary node. Services
-// that do advertises stay registered until it returns. Connecting is limited to agent.JoinTime, but do is limited
-// only by ctx.
+// directory calls do with the service directory of the local agent or, with --join, of a temporary node. Advertised
+// services stay registered until do returns. The timeout agent.JoinTime applies only to connecting.
 func (o *clusterOptions) directory(ctx context.Context, c *command.Invocation, do func(context.Context, sp.Node) error) error {
 	first, cancel := context.WithTimeout(ctx, agent.JoinTime)
 	defer cancel()

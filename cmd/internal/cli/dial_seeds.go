@@ -23,7 +23,9 @@ func seedCommands(seeds []string) func(context.Context, string) ([]byte, error) 
 		var stderr invitationDetector
 		output, err := shell.Command{Line: command, Stderr: &stderr}.Output(ctx, maxSeedOutput)
 		if err != nil && stderr.found {
-			return nil, discover.ErrInvitation // err quotes only the end of standard error, which may lack the prefix
+			// err could leak part of the invitation: it quotes the end of standard error, which may lack the prefix
+			// that redaction looks for.
+			return nil, discover.ErrInvitation
 		}
 		return output, err
 	}

@@ -262,7 +262,6 @@ func (d *demo) printf(format string, args ...any) {
 	fmt.Fprintf(d.Out, format+"\n", args...)
 }
 
-// since returns the time since begin, rounded for display.
 func since(begin time.Time) time.Duration {
 	t := time.Since(begin)
 	switch {
