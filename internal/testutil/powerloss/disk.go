@@ -13,7 +13,7 @@ import (
 // Op is a kind of operation on a [Disk].
 type Op string
 
-// The operations after which the power fails. Open does not change anything, but it can be made to fail.
+// The operations after which a power loss is simulated. Open changes nothing, but can be made to fail.
 const (
 	Create   Op = "create"
 	Open     Op = "open"
@@ -185,7 +185,8 @@ func (d *Disk) SyncDir(dir string) error {
 	return nil
 }
 
-// NoSync is the disk of the operating system, except that it does not sync directories. It makes recoveries fast.
+// NoSync is the disk of the operating system, except that it does not sync directories. It speeds up the recovery from
+// each image.
 type NoSync struct{ fsutil.OS }
 
 // SyncDir does nothing.

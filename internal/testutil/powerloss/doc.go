@@ -11,6 +11,6 @@
 //   - Every other change may be lost, regardless of its order. A write may also be torn, so that only its first or its
 //     last bytes reach the disk.
 //
-// The images do not cover every combination. They keep the unsynced changes up to some point, or all but one, or only
-// one, and tear at most one write.
+// The images do not cover every combination. Each keeps a prefix of the unsynced changes, all but one of them, or only
+// one. At most one write is torn.
 package powerloss

@@ -22,7 +22,7 @@ type file struct {
 	inode *inode
 }
 
-// Fd returns an invalid descriptor, because the Disk would miss the system calls that use it.
+// Fd returns an invalid descriptor, because system calls on the real one would bypass the Disk.
 func (*file) Fd() uintptr { return ^uintptr(0) }
 
 func (f *file) Write(b []byte) (int, error) {

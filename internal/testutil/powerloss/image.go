@@ -51,7 +51,7 @@ func (t tree) apply(c *change) {
 	}
 }
 
-// contents is a file: data, followed by zeros up to size. Preallocated space therefore costs no time.
+// contents is a file's data, followed by implicit zeros up to size, which makes preallocated space cheap.
 type contents struct {
 	isDir bool
 	data  []byte

@@ -11,8 +11,8 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
-// The seed alone reproduces a failure, so rapid need not save failing cases in the source tree.
-// The test binary parses its flags later, so -rapid.seed still overrides the seed.
+// Disable rapid's failure files, because the seed alone reproduces a failure. The test binary parses its flags later,
+// so -rapid.seed still overrides the seed.
 func init() {
 	setFlag("rapid.seed", strconv.FormatUint(max(1, testwait.Seed()), 10)) // rapid replaces 0 with a random seed
 	setFlag("rapid.nofailfile", "true")

@@ -18,7 +18,7 @@ var (
 	errNoRoute = os.NewSyscallError("connect", syscall.ENETUNREACH)
 	errRefused = os.NewSyscallError("connect", syscall.ECONNREFUSED)
 
-	// These are the fates of a SYN that gets no answer.
+	// Reasons why a SYN gets no answer.
 	errMovedAway = errors.New("simnet: the host has moved away")
 	errDropped   = errors.New("simnet: the SYN was dropped")
 )
@@ -186,7 +186,7 @@ func (d *dial) handshake(ctx context.Context) error {
 	}
 }
 
-// send randomly decides the fate of a SYN and its answer.
+// send picks the delay and loss of a SYN and its answer.
 func (d *dial) send() (s syn, err error) {
 	n := d.p.n
 	n.mu.Lock()
@@ -237,7 +237,7 @@ func (d *dial) arrive(s syn) error {
 		return err
 	}
 	if d.stream != nil {
-		return nil // the two SYNs have crossed, and the other was faster
+		return nil // simultaneous open: the other end's SYN has already created the stream
 	}
 	if i := slices.IndexFunc(n.opening, d.mirrorsLocked); i >= 0 {
 		return d.crossLocked(n.opening[i], s)

@@ -16,7 +16,7 @@ type Host struct {
 	nics      []nic
 	bridges   []nic
 	off       bool
-	started   bool   // it was added, or a process was started on it
+	started   bool   // a real host: it was added, or a process was started on it
 	vacant    bool   // no machine is here, and nothing answers
 	port      uint16 // the last ephemeral port assigned
 	listens   map[uint16]*listener
@@ -90,7 +90,7 @@ func (h *Host) AddBridge(addr netip.Prefix) {
 }
 
 // MoveTo replaces the addresses of the host, except its bridges, as [Process.Move] describes. A nil site is the
-// internet. Streams survive if the host keeps their address and site. Without addresses the host is offline.
+// internet. A stream survives if the host keeps the stream's address and site. Without addresses the host is offline.
 func (h *Host) MoveTo(site *Site, addrs ...netip.Prefix) {
 	h.n.mu.Lock()
 	defer h.n.mu.Unlock()
@@ -197,12 +197,11 @@ func (n *Network) publicHost(ip netip.Addr) *Host {
 	return n.hostLocked(location{ip: ip})
 }
 
-// Firewall filters the traffic from other hosts to this one, until end is called. It drops dials that are not
-// admitted, even in a simultaneous open, and datagrams that are not admitted, even replies. Established streams and
-// outgoing dials are not affected.
+// Firewall filters the traffic from other hosts to this one, until end is called. It drops the dials and datagrams that
+// admits rejects, including simultaneous opens and replies. Established streams and outgoing dials are not affected.
 //
-// A nil admits admits nothing. admits must not call the Network. If a host has several firewalls, all must admit the
-// traffic. Firewalls move with the host.
+// If admits is nil, everything is rejected. admits must not call the Network. If a host has several firewalls, all must
+// admit the traffic. Firewalls move with the host.
 func (h *Host) Firewall(admits func(port uint16, udp bool) bool) (end func()) {
 	h.n.mu.Lock()
 	defer h.n.mu.Unlock()

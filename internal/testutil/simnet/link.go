@@ -14,8 +14,9 @@ const (
 
 // A bottleneck is the buffer in front of a rate-limited path or uplink.
 //
-// Streams keep it full, as TCP's usual congestion control does, and are served round-robin by segment. Datagrams,
-// handshakes and acknowledgements wait behind its contents. It drops nothing: Fault.Loss does that.
+// Streams keep the buffer full, as TCP's usual congestion control does, and are served round-robin by segment.
+// Datagrams, handshakes and acknowledgements queue behind that data. The buffer never drops packets; only Fault.Loss
+// does.
 type bottleneck struct {
 	rate    int64
 	buffer  time.Duration
@@ -69,7 +70,7 @@ func (n *Network) fillLocked(b *bottleneck) {
 		s := b.senders[0]
 		b.senders = b.senders[1:]
 		if s.path.bottleneck != b {
-			n.offerLocked(s) // another link has become the narrowest of its path
+			n.offerLocked(s) // the stream's path now has another bottleneck
 			continue
 		}
 		if len(s.unsent) == 0 || s.queued >= inFlightMax {

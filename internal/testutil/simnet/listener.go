@@ -6,7 +6,6 @@ import (
 	"sync"
 )
 
-// backlog is the capacity of a listener's accept queue.
 const backlog = 128
 
 type listener struct {

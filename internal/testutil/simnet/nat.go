@@ -6,8 +6,8 @@ import (
 	"time"
 )
 
-// NAT is a kind of router. Like Linux's masquerade, each admits packets only from the address and port that a host
-// has sent to.
+// NAT is a kind of router. Like Linux's masquerade, every kind admits packets only from an address and port that the
+// host has sent to.
 type NAT int
 
 const (
@@ -102,7 +102,7 @@ func (s *Site) flowAtLocked(public, remote netip.AddrPort) *flow {
 	return s.findFlowLocked(func(f *flow) bool { return f.public == public && f.remote == remote })
 }
 
-// findFlowLocked also forgets the idle flows.
+// findFlowLocked returns the first matching flow, or nil. It also removes idle flows.
 func (s *Site) findFlowLocked(match func(*flow) bool) *flow {
 	oldest := time.Now().Add(-flowIdle)
 	s.flows = slices.DeleteFunc(s.flows, func(f *flow) bool { return f.used.Before(oldest) })

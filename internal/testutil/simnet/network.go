@@ -35,10 +35,10 @@ const (
 
 // Fault degrades the traffic between the ordered pairs of hosts that it selects. Concurrent faults add up.
 type Fault struct {
-	// Hits selects by the hosts' own addresses, which are private ones at a site.
+	// Hits selects the affected traffic by the hosts' own addresses, before any NAT.
 	Hits func(from, to netip.Addr) bool
 
-	// HitsHosts, if set, is used instead of Hits, and selects hosts whatever their addresses. Neither function may
+	// HitsHosts, if set, is used instead of Hits, and selects hosts regardless of their addresses. Neither function may
 	// call the Network.
 	HitsHosts func(from, to *Host) bool
 
@@ -83,11 +83,11 @@ type Counts struct {
 // A path is one direction between two hosts.
 type path struct {
 	fault       Fault     // the sum of the faults
-	broken      time.Time // since when either direction has been cut; zero if neither is
+	broken      time.Time // when the current partition started, in either direction; zero if there is none
 	packets     rand.PCG
 	segments    rand.PCG
-	own         bottleneck // for the rate of a fault
-	*bottleneck            // the narrowest of own and the uplinks; the path puts no load on the others
+	own         bottleneck // enforces Fault.Rate on this path alone
+	*bottleneck            // the slowest of own and the sites' uplinks; only this one is loaded
 }
 
 // New returns a network without hosts.
@@ -127,8 +127,8 @@ func (n *Network) Add(f Fault) (end func()) {
 	}
 }
 
-// countAcksLocked must be called before a partition starts, so that it does not delay acknowledgements that have
-// already arrived.
+// countAcksLocked counts the acknowledgements that have arrived. Call it before a partition starts, or the partition
+// would delay them.
 func (n *Network) countAcksLocked() {
 	for _, s := range n.streams {
 		s.countAcksLocked(time.Now())
@@ -241,7 +241,7 @@ func (f *Fault) add(other *Fault) {
 	}
 }
 
-// failPartitionedStreams fails the streams whose path has been broken continuously from the time since.
+// failPartitionedStreams fails the streams whose path is still in the partition that started at since.
 func (n *Network) failPartitionedStreams(since time.Time) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
