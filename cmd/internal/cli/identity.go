@@ -163,7 +163,7 @@ func nodeOf(dir string) string {
 	return certs[0].Name
 }
 
-// baseOf returns the last element of dir's absolute path, so that "." has a name too.
+// baseOf is like filepath.Base, but resolves relative paths such as ".".
 func baseOf(dir string) string {
 	if abs, err := filepath.Abs(dir); err == nil {
 		dir = abs
@@ -190,7 +190,6 @@ func gossipKey(c *command.Invocation, o command.GossipOptions) ([]byte, error) {
 	return decodeKey("the gossip key", o.Key)
 }
 
-// readKeyFile reads a file with one gossip key. Comments begin with #.
 func readKeyFile(path string) ([]byte, error) {
 	b, err := identity.ReadSecret(path)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -226,7 +225,6 @@ func decodeKey(what, encoded string) ([]byte, error) {
 	return key, nil
 }
 
-// warnOfOpenInvitations warns about each file:PATH in the --join values that is world-readable.
 func warnOfOpenInvitations(c *command.Invocation, values []string) {
 	for _, path := range command.InvitationFiles(values) {
 		if isWorldReadable(path) {

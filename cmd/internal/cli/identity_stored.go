@@ -47,7 +47,8 @@ func nodeCertIn(dir string) *charter.NodeCert {
 
 func (n storedNode) identityDir() string { return filepath.Join(n.dataDir, statedir.Identity) }
 
-// hasRunAgent reports whether an agent has used the directory. A context's directory holds only the identity.
+// hasRunAgent reports whether an agent has used the data directory. One that "parley context add" created holds only
+// the identity.
 func (n storedNode) hasRunAgent() bool {
 	entries, _ := os.ReadDir(n.dataDir)
 	return len(entries) > 1
@@ -91,13 +92,13 @@ func shellWord(path string) string {
 	return "'" + strings.ReplaceAll(path, "'", `'\''`) + "'"
 }
 
-// Two clusters with the default name can both invite "alice", so cluster and node name do not identify a data
-// directory. The second identity gets the directory "alice+2", and so on. No node's name has a plus sign.
+// Two clusters with the same name can both invite "alice", which would give both identities the same data directory.
+// The second therefore uses "alice+2", and so on. Node names cannot contain a plus sign.
 
-// findDataDir returns the directory, base or a numbered alternative, that has an identity from the invitation's CA.
-// It returns "" if there is none.
+// findDataDir returns the data directory that has an identity from the invitation's CA, or "". It searches base,
+// base+2, base+3 and so on.
 func findDataDir(base string, i *charter.Invitation) string {
-	siblings, _ := os.ReadDir(filepath.Dir(base)) // it is missing before the first node of a cluster
+	siblings, _ := os.ReadDir(filepath.Dir(base)) // the parent does not exist before the cluster's first node
 	for _, sibling := range siblings {
 		dir := filepath.Join(filepath.Dir(base), sibling.Name())
 		number, isNumbered := strings.CutPrefix(dir, base+"+")
@@ -109,7 +110,7 @@ func findDataDir(base string, i *charter.Invitation) string {
 	return ""
 }
 
-// freeDataDir returns base, or its first numbered alternative that has no identity.
+// freeDataDir returns the first of base, base+2, base+3 and so on that has no identity.
 func freeDataDir(base string) string {
 	dir := base
 	for number := 2; hasFile(filepath.Join(dir, statedir.Identity), identity.FileCertificate); number++ {

@@ -73,7 +73,7 @@ func (o *infoOptions) Run(ctx context.Context, c *command.Invocation) error {
 	})
 }
 
-// checkReady implements --ready. It always fails with exit code 1, because Docker reserves 2 in health checks.
+// checkReady implements --ready. All failures have exit code 1, because Docker reserves 2 in health checks.
 func (o *infoOptions) checkReady(ctx context.Context, c *command.Invocation) error {
 	err := o.withAgent(ctx, c, func(ctx context.Context, a *admin.Client) error {
 		info, err := a.Info(ctx)
@@ -110,8 +110,7 @@ func encryptedText(info api.Info) string {
 	return "no"
 }
 
-// infoWithMembers returns the agent's info. If the agent is too old to set Info.Members, it fetches the member list
-// and counts.
+// infoWithMembers returns the agent's info, filling in Info.Members if the agent is too old to set it.
 func infoWithMembers(ctx context.Context, a *admin.Client) (api.Info, error) {
 	info, err := a.Info(ctx)
 	if err != nil || info.Members != nil {
@@ -206,7 +205,7 @@ func infoRows(info api.Info) [][]cell {
 	return rows
 }
 
-// leafRows describes a leaf, or a home of leaves. leaf is nil for a member.
+// leafRows lists a leaf's homes or, if leaf is nil, the number of leaves that a member serves.
 func leafRows(leaf *api.Leaf, guests int) [][]cell {
 	switch {
 	case leaf != nil:

@@ -48,7 +48,7 @@ func eventHandlerCell(h api.EventHandler) cell {
 	if h.FailedInARow > 0 {
 		colour = yellow
 	}
-	if !h.FailingSince.IsZero() { // "parley doctor" reports this too
+	if !h.FailingSince.IsZero() {
 		text, colour = text+"; no success for "+age(h.FailingSince), red
 	}
 	if h.FailedInARow > 0 {
