@@ -13,7 +13,6 @@ import (
 // packetQueue is the capacity of a socket's receive queue. Further datagrams are dropped.
 const packetQueue = 1024
 
-// packetConn is a socket for datagrams.
 type packetConn struct {
 	p       *Process
 	at      netip.AddrPort

@@ -32,13 +32,13 @@ var (
 	_ underlay.HalfCloser         = (*stream)(nil)
 )
 
-// A socket is closed when its process is killed. The caller holds the network's mu.
+// A socket is a listener, stream or packetConn of a Process. Its methods require the network's mu.
 type socket interface {
 	shutLocked()
 	wake() // wakes its readers after a stall
 }
 
-// Start starts a process on the host at ip on the internet. If that is a new host, its network has only this address.
+// Start starts a process on the internet host with the address ip. A new host gets a single-address network.
 func (n *Network) Start(ip netip.Addr) *Process {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -66,8 +66,8 @@ func (p *Process) Kill() {
 	}
 }
 
-// Stall prevents the process from reading and accepting for d, as if it had no CPU, and then returns. Its host still
-// queues packets and connections. Its timers keep running, so its timeouts can expire during the stall.
+// Stall prevents the process from reading and accepting, as if it had no CPU, and returns after d. The host still
+// queues packets and connections. The process's timers keep running, so its timeouts can expire during the stall.
 func (p *Process) Stall(d time.Duration) {
 	p.n.mu.Lock()
 	p.stalled = true

@@ -53,7 +53,8 @@ func (e endpoint) scope() *Site {
 	return e.site
 }
 
-// destinationLocked returns the endpoint and port at which a packet arrives. inside translates it at a router.
+// destinationLocked returns the endpoint and port at which a packet arrives. inside translates a router's public
+// address to a private one.
 func (n *Network) destinationLocked(from endpoint, to netip.AddrPort, inside func(*Site, netip.AddrPort) (netip.AddrPort, bool)) (endpoint, uint16) {
 	site := n.routerOfLocked(to.Addr())
 	if site == nil || from.scope() != nil {
@@ -62,7 +63,8 @@ func (n *Network) destinationLocked(from endpoint, to netip.AddrPort, inside fun
 	if private, ok := inside(site, to); ok {
 		return endpoint{location: location{site, private.Addr()}, public: to.Addr()}, private.Port()
 	}
-	// A dial that is too early for a simultaneous open still gets the delays and faults of the intended host.
+	// The router has no mapping yet, as in an early simultaneous open. Still apply the delays and faults of the
+	// intended host.
 	meant, ok := site.dialers[to.Port()]
 	if !ok {
 		meant = to.Addr()

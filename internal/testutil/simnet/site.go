@@ -61,8 +61,8 @@ func (n *Network) routerOfLocked(public netip.Addr) *Site {
 	return nil
 }
 
-// AddHost is like [Network.AddHost], but adds the host to the site. The router translates private addresses. It only
-// filters other addresses, such as global IPv6 ones; Map(ip, ip) opens such an address.
+// AddHost is like [Network.AddHost], but adds the host to the site. The router translates private addresses. For other
+// addresses, such as global IPv6 ones, it acts only as a firewall, which Map(ip, ip) opens.
 func (s *Site) AddHost(addrs ...netip.Prefix) *Host { return s.n.addHost(s, addrs) }
 
 // Map sets up one-to-one NAT between a public and a private address, as clouds do, until end is called. It applies to

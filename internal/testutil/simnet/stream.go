@@ -12,7 +12,7 @@ import (
 )
 
 const (
-	window     = 256 << 10 // limit on the bytes in flight, and separately on those received but not read
+	window     = 256 << 10 // limits the bytes in flight, and separately the unread bytes
 	segmentMax = 64 << 10
 
 	// A lost segment is retransmitted with exponential backoff, from repeatMin to repeatMax.
@@ -65,9 +65,9 @@ type segment struct {
 	fin         bool
 	sent        time.Time
 	due         time.Time     // when it arrives, or is retransmitted
-	nextTimeout time.Duration // nonzero if it was lost: the timeout to use if it is lost again
+	nextTimeout time.Duration // if the segment was lost, the timeout to use if it is lost again; otherwise 0
 
-	stopped int // how often a partition has stopped it since it last got through
+	stopped int // consecutive transmissions that a partition has dropped
 }
 
 func newStream(p *Process, ends pair, port uint16, remote netip.AddrPort) *stream {
@@ -179,7 +179,6 @@ func (s *stream) transmitLocked(g segment) {
 	}
 }
 
-// scheduleDeliveryLocked makes deliver run after d.
 func (s *stream) scheduleDeliveryLocked(d time.Duration) {
 	if s.timer == nil {
 		s.timer = time.AfterFunc(d, s.deliver)
@@ -400,8 +399,8 @@ func (d *deadline) set(t time.Time) {
 	d.at = t
 	switch {
 	case d.passed():
-		// TLS sets such a deadline at each Close. A timer that is already due can crash the race detector in a
-		// synctest bubble: see step race_all in .ci/run.
+		// Broadcast directly, because an already expired timer can crash the race detector in a synctest bubble; see
+		// step race_all in .ci/run. TLS sets a past deadline at each Close.
 		d.changed.Broadcast()
 	case !t.IsZero():
 		d.timer = time.AfterFunc(time.Until(t), func() {

@@ -48,8 +48,8 @@ func Heavy(t testing.TB) {
 	}
 }
 
-// hasIntegrationTag reads the tag from the build information. A build constraint in this
-// package would make the go command compile nearly every test twice, with and without the tag.
+// hasIntegrationTag reports whether the test was built with -tags integration. It reads the build information, because
+// a build constraint here would make the go command compile nearly every test twice.
 func hasIntegrationTag() bool {
 	info, ok := debug.ReadBuildInfo()
 	return ok && slices.ContainsFunc(info.Settings, func(s debug.BuildSetting) bool {
@@ -65,8 +65,9 @@ func Size[T any](short, long T) T {
 	return short
 }
 
-// Timed reports whether PARLEY_TEST_TIMED declares the machine to be otherwise idle. Only then may a test fail
-// because something took too much real time. The nightly run and the Makefile's long runs set it; the gate does not.
+// Timed reports whether PARLEY_TEST_TIMED is set, which declares that the machine is otherwise idle. Only then may a
+// test fail because something took too much real time. The nightly run and the Makefile's long runs set it; pre-merge
+// checks do not.
 func Timed() bool { return enabled("PARLEY_TEST_TIMED") }
 
 // External skips the test unless PARLEY_TEST_EXTERNAL is set. It marks a test that builds more than
@@ -89,8 +90,8 @@ func Duration(usual time.Duration) time.Duration {
 	return positive("PARLEY_TEST_DURATION", usual, time.ParseDuration)
 }
 
-// positive parses an environment variable. It panics on an invalid value, because a short run would be mistaken for
-// the requested long one.
+// positive parses an environment variable. It panics on an invalid value, because falling back to usual would silently
+// shorten the run.
 func positive[T int | time.Duration](variable string, usual T, parse func(string) (T, error)) T {
 	text := os.Getenv(variable)
 	if text == "" {

@@ -41,8 +41,8 @@ func Tag(key, value string) string {
 
 var plainWord = regexp.MustCompile(`^@?\w[\w.:,/=-]*$`)
 
-// Argument returns s for use in a suggested command line. It returns placeholder if a shell or program could
-// interpret s as more than a plain word, because other nodes choose their own names and topics.
+// Argument returns s for use in a suggested command line, or placeholder if a shell or program could interpret s as
+// more than a plain word. Use it for names and topics, which other nodes control.
 func Argument(s, placeholder string) string {
 	if !plainWord.MatchString(s) || strings.HasPrefix(s, "exec:") {
 		return placeholder

@@ -54,8 +54,9 @@ func Some(words []string) string {
 	return strings.Join(words, ", ")
 }
 
-// Clauses joins a problem with the details and advice that follow it. It uses a semicolon if the result then has only
-// one, and separate sentences otherwise. Each clause after the first must start with a word that may be capitalized.
+// Clauses joins a problem with the details and advice that follow it. It joins them with a semicolon if the result
+// contains no other, and as separate sentences otherwise. Each clause after the first must start with a word that may
+// be capitalized.
 func Clauses(clauses ...string) string {
 	if text := strings.Join(clauses, "; "); strings.Count(text, "; ") <= 1 {
 		return text

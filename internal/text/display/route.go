@@ -19,8 +19,8 @@ func RouteTo(router underlay.Router, node string) Route {
 	return route
 }
 
-// Word describes the route in one word, so that scripts can split a table at white space. It omits the address if it
-// equals shown, which the row already contains.
+// Word describes the route in one word, so that scripts can split a table at white space. shown is the address that the
+// table row already contains, which is not repeated.
 func (w Route) Word(shown string) string {
 	switch {
 	case w.Kind == underlay.RouteUnknown:

@@ -11,8 +11,7 @@ import (
 
 const DurationExamples = "5s, 500ms, 1h30m or 7d"
 
-// maxLength exceeds the length of any sensible input. It exists because package time copies its input into errors
-// several times.
+// maxLength limits the input, because package time copies invalid input into its errors several times.
 const maxLength = 64
 
 // ParseDuration accepts the syntax of [time.ParseDuration], optionally preceded by days of 24 hours, as in "1d12h".

@@ -25,7 +25,7 @@ var layouts = []string{
 var (
 	unixTime = regexp.MustCompile(`^(@?)(\d+)(\.\d+)?$`)
 
-	// aroundZone matches the text up to the end of the time of day, the time zone, and a year that follows it.
+	// aroundZone captures three parts: the date and time, the time zone, and a trailing year.
 	aroundZone = regexp.MustCompile(`^(.*?\d[T:]\d[\d:.,]*(?: [AP]M\b)?) ?([A-Z]+|[+-][\d:]+)?( \d{4})?$`)
 )
 
@@ -65,7 +65,7 @@ func parseTime(text string, local *time.Location) (time.Time, error) {
 	return wall.Add(-offset), err
 }
 
-// parseUnix reads Unix time. Unless the number is marked with "@", it must be too long to be a date such as 20310301.
+// parseUnix reads Unix time. Without "@", the number must have ten digits, so that a date such as 20310301 is rejected.
 func parseUnix(digits, fraction string, isMarked bool) (time.Time, error) {
 	const usualDigits = 10 // from 2001 to 2286
 	if len(digits) > usualDigits || len(digits) < usualDigits && !isMarked {
