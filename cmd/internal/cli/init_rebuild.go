@@ -82,8 +82,8 @@ func (o *initOptions) optionsAsCA(dir string, seeds []string) *editorOptions {
 	return options
 }
 
-// explainRebuild returns the error for a machine that has a CA with a cluster, but no identity. It explains how to
-// rebuild the node with and without another running server.
+// explainRebuild returns the error for a machine that has an existing cluster's CA, but no identity. The error explains
+// how to rebuild the node.
 func (o *initOptions) explainRebuild(dir string, lost []string, offline error) error {
 	revoke := "parley ca revoke"
 	if o.ca != "" {
@@ -100,8 +100,8 @@ func (o *initOptions) explainRebuild(dir string, lost []string, offline error) e
 		"To create a separate cluster, set --cluster and --ca", dir, o.Identity, cause, o.name, revoke)
 }
 
-// syncAtStart copies the CA's unpublished changes to the node, so that a restored server does not serve a revoked
-// node.
+// syncAtStart copies the CA's unpublished changes to the node, so that a server restored from a backup does not accept
+// revoked nodes.
 func (o *initOptions) syncAtStart(ctx context.Context, c *command.Invocation, id *identity.Identity) {
 	dir, err := o.authorityDir(c)
 	if err != nil || !authority.HasCharter(dir) {
@@ -129,8 +129,8 @@ func (o *initOptions) syncAtStart(ctx context.Context, c *command.Invocation, id
 	}
 }
 
-// warnOfForeignIdentity warns that init keeps an identity that is not from the CA in dir, if the flags suggest a rebuild.
-// A plain restart is silent, because a machine may also hold the CA of an unrelated cluster.
+// warnOfForeignIdentity warns that the node's identity is not from the CA in dir. It warns only if the flags suggest a
+// rebuild, because a machine may legitimately hold the CA of an unrelated cluster.
 func (o *initOptions) warnOfForeignIdentity(c *command.Invocation, dir string) {
 	if o.setup || len(o.join) > 0 {
 		c.Notice("warning: the identity of %s was kept, but belongs to a different cluster than the CA in %s; "+

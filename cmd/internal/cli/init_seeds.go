@@ -16,8 +16,8 @@ import (
 	"github.com/parley-mesh/parley/identity"
 )
 
-// checkSeedsAreNew refuses to create a cluster with the CA in dir if a seed of --join belongs to another CA.
-// Seeds that do not answer are allowed, because all servers may share a list of seeds, which start after this node.
+// checkSeedsAreNew refuses to create a cluster if a --join seed belongs to a CA other than the one in dir. Seeds that
+// do not answer are allowed, because they may be servers that start after this one.
 func (o *initOptions) checkSeedsAreNew(ctx context.Context, c *command.Invocation, dir string) error {
 	if len(o.join) == 0 {
 		return nil

@@ -48,7 +48,6 @@ func (o *keygenOptions) Run(_ context.Context, c *command.Invocation) error {
 	return nil
 }
 
-// newKey returns a new key as a line of base64.
 func newKey() []byte {
 	key := make([]byte, 32)
 	_, _ = rand.Read(key) // never fails

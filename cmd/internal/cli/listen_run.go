@@ -20,7 +20,7 @@ import (
 	"github.com/parley-mesh/parley/internal/text/display"
 )
 
-// defaultGrace is the default --grace of a listener. "docker stop" allows 10 s.
+// defaultGrace is the default --grace of a listener. It fits within the 10 s that "docker stop" allows.
 const defaultGrace = 8 * time.Second
 
 type followOptions struct {
@@ -33,7 +33,7 @@ type followOptions struct {
 	jsonFrom, rawFrom command.Source
 }
 
-// Flags declares the flags that have the same help text in both commands.
+// Flags declares the flags that "listen" and "subscribe" share.
 func (o *followOptions) Flags(f *command.Flags) {
 	f.Bool(&o.wait, "wait", "wait for the agent if it is not running yet").Alias("w")
 	f.Bool(&o.raw, "raw", "print only the bodies, each followed by a newline").Alias("r").Source(&o.rawFrom)
@@ -168,11 +168,10 @@ type follower struct {
 	attached bool   // whether the latest attempt attached
 }
 
-// A serveFunc runs against one instance of the agent. It must set follower.name and follower.attached once it is
-// attached.
+// A serveFunc uses one connection to the agent. It must set follower.name and follower.attached once it is attached.
 type serveFunc func(context.Context, *admin.Client) error
 
-// stayAttached calls serve for each instance of the agent, until ctx is cancelled or done returns true.
+// stayAttached calls serve, and calls it again after each agent restart, until ctx is cancelled or done returns true.
 func (f *follower) stayAttached(ctx context.Context, done func() bool, serve serveFunc) error {
 	first := true
 	var result error
@@ -208,8 +207,8 @@ func (f *follower) attach(ctx context.Context, serve serveFunc) error {
 	return serve(ctx, agent)
 }
 
-// findAgent returns the agent to attach to. After the first attachment it searches by name, because an agent that is
-// restarted from another login session has its socket in a different directory.
+// findAgent returns the agent to attach to. When reconnecting, it searches by name, because the socket may move if the
+// agent is restarted from another login session.
 func (f *follower) findAgent(ctx context.Context) (*admin.Client, error) {
 	if f.name == "" {
 		return (&localOptions{AgentOptions: f.AgentOptions}).agent(ctx, f.call)

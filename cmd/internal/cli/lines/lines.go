@@ -18,7 +18,7 @@ import (
 // Config controls how lines are sent. Of its functions, only Deliver is called concurrently.
 type Config struct {
 	Message   api.Delivery  // template for each message; the line becomes its Body, and its key is derived with Key
-	Skip      int64         // number of initial lines to skip; line numbers still count them
+	Skip      int64         // number of initial lines to skip; they still count for line numbers
 	Timeout   time.Duration // per message; restarts whenever another message gets a response
 	Parallel  int           // maximum messages in flight, up to agentconn.MaxCalls; 0 adapts to Timeout
 	KeepGoing bool          // continue after a line fails

@@ -7,13 +7,13 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
-// MaxAutomatic limits the messages that wait for a handler concurrently, unless Config.Parallel is set.
+// MaxAutomatic is the most messages that may wait for a handler concurrently, unless Config.Parallel is set.
 const MaxAutomatic = 64
 
 // pace is an adaptive window that limits the calls in flight.
 //
-// Lines that wait for a busy handler delay other senders, and are UNKNOWN after a crash. So the window starts at one,
-// grows while calls take a small fraction of the timeout, and shrinks when they take longer.
+// The window avoids queuing lines at a busy handler, where they delay other senders and have an UNKNOWN outcome after a
+// crash. It starts at one, grows while calls take a small fraction of the timeout, and shrinks when they take longer.
 type pace struct {
 	window, most int
 	fixed        bool
@@ -30,7 +30,7 @@ func newPace(cfg Config) pace {
 	return pace{window: 1, most: MaxAutomatic, timeout: cfg.Timeout}
 }
 
-// isOrdered reports whether a session delivers messages like d in order. Such messages do not wait for a handler.
+// isOrdered reports whether a pipeline delivers messages like d in order. Such messages do not wait for a handler.
 func isOrdered(d api.Delivery) bool { return d.Kind == api.KindOutbox || mayBeQuiet(d) }
 
 func mayBeQuiet(d api.Delivery) bool {

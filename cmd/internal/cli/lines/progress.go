@@ -11,9 +11,9 @@ import (
 
 // progress tracks the timeouts of calls that start while others are in flight.
 //
-// Such a line may be queued behind this command's own earlier lines, so its timeout counts from the latest response
-// of a handler. The agent cannot know that time, so it gets a timeout that covers all lines ahead, and the sender
-// cancels the line if responses stop.
+// Such a call may be queued behind this command's earlier calls, so its timeout restarts whenever a handler responds.
+// The sender enforces that timeout by cancelling the call. The agent gets a longer timeout, which covers all calls
+// ahead in the queue.
 type progress struct {
 	since   time.Time        // time of the latest response, or of the start of the stall
 	stalled bool             // a line has timed out since the latest response
@@ -66,8 +66,7 @@ func (s *sender) cancelOverdue() {
 	}
 }
 
-// asTimeout converts the cancellation error of a call that cancelOverdue cancelled into a timeout. It keeps the
-// outcome of err.
+// asTimeout converts the error from a call that cancelOverdue cancelled into a timeout error with the same outcome.
 func (s *sender) asTimeout(err error) error {
 	f, ok := errors.AsType[*api.Fault](err)
 	if !ok || f.Code != api.CodeCanceled {

@@ -27,7 +27,7 @@ type reader struct {
 	buf     []byte
 	begun   bool   // the start of the input was checked for a byte order mark
 	rest    []byte // the incomplete last line
-	skipped int64  // bytes discarded before rest, because the line is over the limit
+	skipped int64  // bytes dropped from the start of an oversized line
 }
 
 // read calls Read once, and returns the lines that are now complete. Later calls do not overwrite them. It may return

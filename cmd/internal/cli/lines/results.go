@@ -7,8 +7,6 @@ import (
 	"github.com/parley-mesh/parley/internal/control/agentconn"
 )
 
-// This file collects the sender's results and reports them in input order.
-
 func (s *sender) pipelineResults() <-chan agentconn.Result {
 	if s.pipeline == nil {
 		return nil

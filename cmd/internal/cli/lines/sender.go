@@ -15,11 +15,12 @@ import (
 )
 
 const (
-	// maxHeld limits the bytes of lines and replies that have not been reported yet. A small limit leaves few lines
-	// UNKNOWN if the agent dies.
+	// maxHeld limits the bytes of lines and replies that have not been reported yet. It is small, so that few lines
+	// have an UNKNOWN outcome if the agent dies.
 	maxHeld = 2 << 20
 
-	// interruptGrace is the delay from an interrupt until calls are canceled, and again until they are abandoned.
+	// interruptGrace is the wait between an interrupt and cancelling the calls, and again between cancelling and
+	// abandoning them.
 	interruptGrace = time.Second
 )
 
@@ -49,8 +50,8 @@ type sender struct {
 	directResults chan agentconn.Result // buffered for the maximum number of flights
 }
 
-// A flight is a unit of work in progress. It is either a call for one line, or a batch of quiet lines, which get no
-// individual response, followed by a flush that confirms them.
+// A flight is a unit of work in progress: either a call for one line, or a batch of quiet lines. Quiet lines get a
+// response only if they fail, and a flush confirms the whole batch.
 type flight struct {
 	sizes  []int64 // size of each line
 	held   int
@@ -63,8 +64,8 @@ type flight struct {
 	result api.Result
 	err    error // applies to all lines that are not in faults
 
-	quiet  uint64           // the number of the first quiet message; 0 for a call
-	faults map[uint64]error // errors of quiet messages, by number
+	quiet  uint64           // the pipeline's number for the first quiet line; 0 for a call
+	faults map[uint64]error // errors of quiet lines, by the pipeline's number
 }
 
 // timing records which side enforces a flight's timeout.
@@ -72,7 +73,7 @@ type timing int
 
 const (
 	timedByAgent  timing = iota
-	timedBySender        // see progress
+	timedBySender        // enforced by cancelOverdue
 	timedOut
 )
 
@@ -138,7 +139,7 @@ func (s *sender) run(ctx context.Context) {
 	}
 }
 
-// stop prevents further lines from starting, unless reason is nil.
+// stop prevents further lines from starting. It does nothing if reason is nil.
 func (s *sender) stop(reason error) { s.summary.Stop = cmp.Or(s.summary.Stop, reason) }
 
 func (s *sender) begin(ctx context.Context) {
@@ -168,7 +169,6 @@ func (s *sender) begin(ctx context.Context) {
 	}
 }
 
-// hasCapacity reports whether the next line may start.
 func (s *sender) hasCapacity() bool {
 	switch {
 	case len(s.flights) == 0:
@@ -256,7 +256,7 @@ func (s *sender) beginDirect() {
 	})
 }
 
-// beginQuiet sends waiting lines for up to a quarter of the window, and a flush that confirms them.
+// beginQuiet sends a batch of waiting lines, about maxHeld/4 bytes at most, followed by a flush that confirms them.
 func (s *sender) beginQuiet() {
 	ref, f := s.addFlight()
 	f.quiet = s.pipeline.Quiet(s.message(s.addLine(f)))

@@ -39,7 +39,7 @@ func (s Summary) Last() int64 { return s.skipped + s.Lines }
 type failures struct {
 	outcome string
 	ranges  []Range
-	unnamed int64 // lines beyond maxRanges
+	unnamed int64 // failed lines that did not fit in ranges
 }
 
 type Range struct{ First, Last int64 }
@@ -113,7 +113,8 @@ func (s Summary) Code() api.Code {
 	return s.code
 }
 
-// Outcome returns the outcome that all lines have failed with, or "".
+// Outcome returns the outcome of the whole run if all lines failed in the same way, or else "". It is api.NotDelivered
+// if there were no lines.
 func (s Summary) Outcome() string {
 	if s.Lines == 0 {
 		return api.NotDelivered
