@@ -82,7 +82,8 @@ func (o *subscribeOptions) Run(ctx context.Context, c *command.Invocation) error
 	}
 	return o.follow(ctx, c, spec, func(agent string) {
 		note := ""
-		if slices.ContainsFunc(spec.Topics, func(p string) bool { return strings.HasSuffix(p, "*") }) { // in NATS, * matches a single token
+		// NATS users expect * to match a single token.
+		if slices.ContainsFunc(spec.Topics, func(p string) bool { return strings.HasSuffix(p, "*") }) {
 			note = " (the final * matches dots too)"
 		}
 		c.Notice("subscribed at %s to %s%s", agent, spec.Scope, note)

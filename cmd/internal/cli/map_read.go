@@ -192,7 +192,7 @@ type mapRecord struct {
 	Sync  api.Sync        `json:"sync,omitempty"`
 }
 
-// printEntry prints one line. kind is empty in a list.
+// printEntry prints one line. kind is the type of change for "map watch", and empty for "map ls".
 func (o *mapOptions) printEntry(c *command.Invocation, kind string, e api.MapEntry) error {
 	value := readable(e.Value)
 	switch {

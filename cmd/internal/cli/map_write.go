@@ -31,8 +31,8 @@ func (o *mapSetOptions) Run(ctx context.Context, c *command.Invocation) error {
 	return o.write(ctx, c, func(ctx context.Context, m agentconn.Map) error { return m.Set(ctx, c.Arg(1), value, o.isDefault) })
 }
 
-// value returns the JSON to set. Only --text makes it a string, because guessing would turn text such as 1.10 or true
-// into another type.
+// value returns the JSON to set. It quotes the input only with --text, and does not guess, because text such as 1.10 or
+// true is also valid JSON.
 func (o *mapSetOptions) value(c *command.Invocation) ([]byte, error) {
 	value, err := givenValue(c)
 	if err != nil {
@@ -54,7 +54,6 @@ func (o *mapSetOptions) value(c *command.Invocation) ([]byte, error) {
 	return value, nil
 }
 
-// givenValue returns the third argument, or standard input.
 func givenValue(c *command.Invocation) (value []byte, err error) {
 	isGiven := len(c.Args) > 2
 	if isGiven && c.Arg(2) != "-" {

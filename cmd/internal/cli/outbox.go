@@ -90,7 +90,6 @@ $ parley outbox retry node2/17
 	}
 }
 
-// outboxIDOptions are the flags of the subcommands whose arguments are IDs of messages.
 type outboxIDOptions struct {
 	localOptions
 	json bool
@@ -139,8 +138,8 @@ func (o *outboxRemoveOptions) Run(ctx context.Context, c *command.Invocation) er
 	return o.eachMessage(ctx, c, messageAction{done: "removed", do: removeMessage})
 }
 
-// needsJobRoute reports whether the agent denied an outbox call. Users in the socket's group may use only the job
-// API, which reveals less about a message.
+// needsJobRoute reports whether a call to the outbox API was forbidden. Users in the socket's group must use the job
+// API instead, which reveals less about a message.
 func needsJobRoute(err error) bool { return err != nil && faultOf(err).Code == api.CodeForbidden }
 
 func removeMessage(ctx context.Context, a *admin.Client, id string) (any, string, error) {

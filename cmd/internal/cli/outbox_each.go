@@ -19,8 +19,10 @@ import (
 const maxOutboxCalls = 64
 
 type messageAction struct {
-	done     string // describes the action in a summary
-	requeues bool   // calls for one node must be sequential, because their order becomes the delivery order
+	done string // past tense of the action, such as "removed"
+	// requeues is set if the action queues the message again. Calls for one node are then sequential, to preserve their
+	// order.
+	requeues bool
 
 	// do returns a JSON record and a line of text.
 	do func(ctx context.Context, a *admin.Client, id string) (any, string, error)
@@ -49,7 +51,7 @@ type messageBatch struct {
 	started   int
 	succeeded int
 	failure   error // the first error
-	stopped   bool  // the agent does not respond, so each further call would only wait for its timeout
+	stopped   bool  // start no more calls, because the agent does not respond
 }
 
 // eachMessage applies action to each ID among the arguments. It continues after a failure, unless a call gets no response.

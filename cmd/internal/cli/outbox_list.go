@@ -14,8 +14,7 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
-// outboxRows is the number of rows that are buffered and aligned together, because the whole list may not fit in
-// memory.
+// outboxRows is the number of rows that are aligned and printed together. The whole list may not fit in memory.
 const outboxRows = 1000
 
 // smallOutbox is the maximum number of messages that "parley outbox" lists. A larger outbox is summarized per
@@ -33,7 +32,8 @@ func (o *outboxOptions) Run(ctx context.Context, c *command.Invocation) error {
 		counts, err = a.OutboxCounts(ctx)
 		return err
 	})
-	// If the shared outbox fails, the listing shows the local messages before it reports that.
+	// If the agent is too old to count or the shared outbox fails, fall back to the listing, which still shows the
+	// local messages.
 	if err != nil && !errors.Is(err, agentconn.ErrOldAgent) && faultOf(err).Code != api.CodeUnavailable && faultOf(err).Code != api.CodeRefused {
 		return err
 	}
