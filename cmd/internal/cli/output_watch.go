@@ -52,7 +52,7 @@ func redraw(c *command.Invocation, text string) error {
 }
 
 // screenFrame truncates text to the screen height (0 if unknown), and adds the escape codes that draw it over the
-// previous frame. It leaves no mode set, so the terminal stays usable however the program exits.
+// previous frame. Each frame restores the terminal's modes, so no cleanup is needed on exit.
 func screenFrame(text string, height int) string {
 	const home, eraseLine, eraseBelow, wrapOff, wrapOn = "\x1b[H", "\x1b[K", "\x1b[J", "\x1b[?7l", "\x1b[?7h"
 	lines, foot := strings.Split(text, "\n"), "Press Ctrl-C to exit."

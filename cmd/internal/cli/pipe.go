@@ -33,7 +33,7 @@ func (o *pipeOptions) Flags(f *command.Flags) {
 	f.String(&o.to.Topic, "topic", "`TOPIC` that both ends use").Alias("t").Default("pipe")
 	f.Bool(&o.wait, "wait", "wait up to --timeout for the local agent, the node and its pipe").Alias("w")
 	o.ownerFlag(f)
-	o.localOptions.Flags(f) // a temporary node has no streams
+	o.localOptions.Flags(f) // no --join, because a temporary node does not support streams
 	f.CompleteArgs(o.completeNodes)
 }
 

@@ -88,7 +88,7 @@ func (o *sendOptions) Run(ctx context.Context, c *command.Invocation) error {
 	kind := api.KindSend
 	if o.outbox {
 		kind = api.KindOutbox
-	} else if o.forceFrom != command.FromFlag { // a variable or configuration key applies only to --outbox sends
+	} else if o.forceFrom != command.FromFlag { // ignore a configured --force without --outbox
 		o.to.Force = false
 	}
 	if err := o.job.accept(&o.to); err != nil {

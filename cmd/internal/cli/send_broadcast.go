@@ -97,7 +97,9 @@ func (o *broadcastOptions) deliver(ctx context.Context, m admin.Cluster, d api.D
 	}
 	for {
 		r, err := m.Deliver(ctx, d)
-		lacksHome := err != nil && faultOf(err).Code == api.CodeNodeFailed // a receiver's failure is in the receipt instead
+		// CodeNodeFailed here means that this node is a leaf without a home. The failure of a receiver is reported in
+		// the receipt instead.
+		lacksHome := err != nil && faultOf(err).Code == api.CodeNodeFailed
 		if !o.wait || !lacksHome && !foundNoReceiver(cmp.Or(err, d.Check(r))) || !waitToRetry(ctx) {
 			return r, err
 		}

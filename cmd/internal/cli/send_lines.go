@@ -128,7 +128,6 @@ func (o *messageOptions) sendLinesAsNode(ctx context.Context, c *command.Invocat
 	return report.summary(summary)
 }
 
-// openLines opens --file or standard input. bodies are the arguments from the BODY position on.
 func (o *messageOptions) openLines(c *command.Invocation, bodies []string) (io.ReadCloser, error) {
 	switch {
 	case len(bodies) > 1, len(bodies) == 1 && (bodies[0] != "-" || o.file != ""):

@@ -22,8 +22,8 @@ type linesReport struct {
 	advised    bool        // the search for other receivers runs only once
 	failed     lines.Range // consecutive lines with the same failure, not yet reported
 	failure    error       // error of the first line in failed
-	note       string      // text to print for failed
-	blanks     int         // pending empty output lines, one per failed request
+	note       string      // error text for the lines in failed
+	blanks     int         // empty lines that stand in for failed requests, not yet printed
 	succeeded  bool        // at least one line has succeeded
 	unhandled  int64       // acknowledged publishes that succeeded without a subscriber
 	escaped    bool        // the notice about escaped newlines has been printed
@@ -126,7 +126,8 @@ func (r *linesReport) noteSuccess(l lines.Result) {
 		past := r.message.PastWarning()
 		stored := l.Stored.WithoutWarning(past)
 		printStored(r.call, sprintf("line %d is stored", l.Line), r.message.Node, stored)
-		if past != "" || r.message.Key == "" { // a key may have matched an earlier job with another start time
+		// With a key, the job may duplicate an earlier one that has a different start time.
+		if past != "" || r.message.Key == "" {
 			printStart(r.call, past, r.message.Start())
 		}
 		if waitsForMiss(r.message.Node, stored) {
@@ -194,7 +195,7 @@ func (r *linesReport) idle(settled bool) error {
 	return err
 }
 
-// output records the first error from writing to standard output, and returns it from then on.
+// output records err if it is the first error in writing to standard output. It returns that first error, or nil.
 func (r *linesReport) output(err error) error {
 	if err != nil && r.outputLost == nil {
 		r.outputLost = fmt.Errorf("cannot print the results: %w", err)

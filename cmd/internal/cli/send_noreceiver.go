@@ -30,7 +30,7 @@ func nearby(ctx context.Context, m admin.Cluster, miss api.Miss) api.Nearby {
 	return near
 }
 
-// withReceiver is withCluster for a command that sends d to listeners. If d finds no listener, the error suggests
+// withReceiver is like withCluster, for a command that sends d to listeners. If d finds no listener, the error suggests
 // other receivers.
 func (o *clusterOptions) withReceiver(ctx context.Context, c *command.Invocation, d api.Delivery, do func(context.Context, admin.Cluster) error) error {
 	return o.withCluster(ctx, c, func(ctx context.Context, m admin.Cluster) error {
@@ -46,7 +46,7 @@ func waitsForMiss(node string, s api.Stored) bool {
 	return s.Warning != "" || codec.IsGroup(node) && s.Receiver == api.ReceiverUnknown
 }
 
-// explainMiss gives an error about a missing listener or group member more specific advice, if there is any. It
+// explainMiss adds more specific advice, if there is any, to an error about a missing listener or group member. It
 // returns other errors unchanged.
 func explainMiss(ctx context.Context, m admin.Cluster, miss api.Miss, err error) error {
 	f, ok := errors.AsType[*api.Fault](err)
@@ -60,8 +60,8 @@ func explainMiss(ctx context.Context, m admin.Cluster, miss api.Miss, err error)
 	return f.WithAdvice(api.Advise("%s", advice))
 }
 
-// adviseAbout returns advice about the receivers that d may have been meant for, or "". accepted sets
-// api.Miss.Accepted.
+// adviseAbout returns advice about the receivers that d may have been meant for, or "". accepted is set if the send
+// itself succeeded.
 func adviseAbout(ctx context.Context, m admin.Cluster, d api.Delivery, accepted bool) string {
 	miss := api.Miss{Kind: d.Kind, Node: d.Node, Topic: d.Topic, Accepted: accepted}
 	if d.Kind == api.KindOutbox { // stored messages go to the same listeners as sends
@@ -136,7 +136,7 @@ func waitToRetry(ctx context.Context) bool {
 	return true
 }
 
-// awaitingSubscriber returns m.Deliver, except that it repeats a publish with Wait until there is a subscriber.
+// awaitingSubscriber wraps m.Deliver so that a publish with Wait is repeated until there is a subscriber.
 func awaitingSubscriber(m api.Sender) func(context.Context, api.Delivery) (api.Result, error) {
 	return func(ctx context.Context, d api.Delivery) (api.Result, error) {
 		for {
@@ -149,8 +149,6 @@ func awaitingSubscriber(m api.Sender) func(context.Context, api.Delivery) (api.R
 	}
 }
 
-// foundNoReceiver reports whether err means that a message was not delivered because there was no listener or group
-// member.
 func foundNoReceiver(err error) bool {
 	f, ok := errors.AsType[*api.Fault](err)
 	return ok && f.Outcome == api.NotDelivered && (f.Code == api.CodeNoListener || f.Code == api.CodeEmptyGroup)
