@@ -13,7 +13,7 @@ import (
 )
 
 // messageOptions are the flags of the commands that send to a receiver. Each command declares only the flags that it
-// supports. Most of them set fields of to.
+// supports.
 type messageOptions struct {
 	clusterOptions
 	to      api.SendOptions
@@ -114,7 +114,7 @@ func checkTopicFlag(topic string) error {
 	return nil
 }
 
-// message returns a message with the headers of --header. Its body is the argument at position bodyAt; see messageBody.
+// message builds a message from the flags and the body. bodyAt is the position of the BODY argument.
 func (o *messageOptions) message(c *command.Invocation, kind string, to api.SendOptions, bodyAt int) (api.Delivery, error) {
 	d, err := o.emptyMessage(kind, to)
 	if err != nil {

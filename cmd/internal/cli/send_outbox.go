@@ -25,8 +25,8 @@ func (j *jobFlags) declare(f *command.Flags, o *api.JobOptions) {
 	f.Int(&o.Attempts, "attempts", "make the job a dead letter after `N` failures (default: limited by the agent's --retry-for)").Heading(heading).CommandLineOnly().Source(&j.attempts)
 }
 
-// accept calls acceptFlag for each of the flags, and converts --at to RFC 3339. An older agent accepts no other format,
-// and no agent knows the user's time zone.
+// accept validates the job flags, and converts --at to RFC 3339. The client must convert it, because the agent does not
+// know the user's time zone, and older agents accept no other format.
 func (j *jobFlags) accept(to *api.SendOptions) error {
 	if at, err := humantime.ParseTime(to.At, time.Local); err == nil { // CheckOptions reports an invalid time
 		to.At = at.UTC().Format(time.RFC3339Nano)
@@ -38,7 +38,6 @@ func (j *jobFlags) accept(to *api.SendOptions) error {
 	)
 }
 
-// store puts a message into the agent's outbox.
 func (o *sendOptions) store(ctx context.Context, c *command.Invocation, d api.Delivery) error {
 	return o.withAgent(ctx, c, func(ctx context.Context, a *admin.Client) error {
 		start := time.Now()
@@ -96,7 +95,8 @@ func printStart(c *command.Invocation, pastWarning string, start time.Time) {
 // printStored prints the ID of a stored message, and the reason if it has to wait. what is the start of the sentence.
 func printStored(c *command.Invocation, what, node string, s api.Stored) {
 	c.Notice("%s as %s%s", what, s.ID, display.Line(receiverText(node, s)))
-	if s.Warning != "" && !s.MissesGroup(node) { // receiverText has already suggested that group
+	// If node is a misspelled group, receiverText has already suggested the correction.
+	if s.Warning != "" && !s.MissesGroup(node) {
 		c.Notice("%s", s.Warning)
 	}
 }

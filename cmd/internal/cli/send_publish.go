@@ -96,7 +96,7 @@ func (o *publishOptions) Run(ctx context.Context, c *command.Invocation) error {
 		if err != nil {
 			return err
 		}
-		// Skip the search with --json, whose receipt has no hint, unless a missing subscriber is an error.
+		// Look for a listener to suggest. With --json the hint appears only in an error, which needs --require.
 		if p := &r.Published; p.HasNoSubscribers() && !d.Keep && (!o.json || d.Require) {
 			p.Listener = nearby(ctx, m, api.Miss{Kind: d.Kind, Topic: d.Topic, Accepted: !d.Require}).Listener
 		}

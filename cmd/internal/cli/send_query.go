@@ -46,7 +46,7 @@ func (o *queryOptions) declare(f *command.Flags, completeTarget command.Complete
 	f.Bool(&o.failFast, "fail-fast", "with --all: send no further requests after a node has failed").Heading(queryHeading).CommandLineOnly()
 }
 
-// checkUnused rejects the flags of a query in a command without --all.
+// checkUnused rejects the flags that require --all. Call it only if --all is not set.
 func (o *queryOptions) checkUnused() error {
 	switch {
 	case o.toFrom.Given():
@@ -59,7 +59,6 @@ func (o *queryOptions) checkUnused() error {
 	return nil
 }
 
-// requestAll runs the query, and prints each node's result.
 func (o *requestOptions) requestAll(ctx context.Context, c *command.Invocation) error {
 	target, err := o.all.target(c)
 	if err != nil {
@@ -139,8 +138,8 @@ func (o *requestOptions) readsInput(c *command.Invocation, target queryTarget) b
 	return o.file == "-" || o.file == "" && (len(c.Args) == target.bodyAt || c.Arg(target.bodyAt) == "-")
 }
 
-// readOptionalBody reads standard input, which may be empty. It explains a long wait, because a user who wants no body
-// may not know that standard input is an open pipe, as it is under ssh.
+// readOptionalBody reads standard input, which may be empty. It prints a notice if the read blocks, because the user
+// may not realize that standard input is an open pipe, as under ssh.
 func readOptionalBody(c *command.Invocation) ([]byte, error) {
 	const noticeDelay = 3 * time.Second
 	note := time.AfterFunc(noticeDelay, func() {
@@ -164,7 +163,6 @@ func (o *requestOptions) checkQueryFlags() error {
 	return nil
 }
 
-// findAudience returns the nodes that q addresses. The lookup is limited by q.Timeout.
 func findAudience(ctx context.Context, m admin.Cluster, q api.Query) (api.Audience, error) {
 	ctx, cancel := context.WithTimeout(ctx, q.Timeout)
 	defer cancel()

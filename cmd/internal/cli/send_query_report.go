@@ -51,7 +51,8 @@ func newQueryReport(c *command.Invocation, q api.Query, a api.Audience, asJSON b
 		c.Notice("not asking %s that had failed or left: %s", counted(len(a.Ignored), "node"), display.Line(display.Some(a.Ignored)))
 	}
 	r.summarizes = terminal.IsTerminal(c.Stderr) && !asJSON
-	if r.summarizes && !isPipe(c.Stdout) { // the reader of a pipe may write to the terminal, in the middle of the progress line
+	// The next command in a pipeline may write to the terminal and garble the progress line.
+	if r.summarizes && !isPipe(c.Stdout) {
 		r.status = &statusLine{terminal: c.Stderr}
 	}
 	return r
@@ -84,7 +85,7 @@ func (r *queryReport) tracking(deliver deliverFunc) deliverFunc {
 	}
 }
 
-// noteWatch implements api.Query.OnWatch.
+// noteWatch implements api.Query.OnWatch. It reports the progress of a node whose command outlasted the timeout.
 func (r *queryReport) noteWatch(node, state string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -162,7 +163,7 @@ func adviceAfter(reply api.Reply) string {
 	return sprintf("; for %s: %s", display.Word(reply.Node), advice)
 }
 
-// printText writes a reply, or a failure after the output of its command.
+// printText prints a reply. For a failure, it prints the command's output and then the error.
 func (r *queryReport) printText(reply api.Reply) error {
 	f := reply.Fault
 	if f == nil {
@@ -184,8 +185,8 @@ func (r *queryReport) prefix(node, colour string) string {
 	return display.Line(node) + ":"
 }
 
-// printLines writes each line of text after prefix. An empty text prints one line. The text is escaped even for a
-// pipe, because this output is meant for people, and one node must not be able to overwrite another's lines.
+// printLines writes each line of text after prefix, or only prefix if text is empty. It escapes the text even for a
+// pipe, so that one node cannot overwrite another's lines on the screen.
 func (r *queryReport) printLines(prefix string, text []byte) error {
 	const chunk = 64 << 10 // bounds the memory for a reply of many short lines
 	var out []byte

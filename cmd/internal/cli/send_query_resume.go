@@ -67,7 +67,8 @@ func isRepeated(name string, settings map[string]command.Setting) bool {
 	switch {
 	case name == "all", name == "to":
 		return false
-	case name == "idempotency-key": // a node would return its earlier failure instead of running the command
+	// With the same key, a node would return its earlier failure instead of running the command again.
+	case name == "idempotency-key":
 		return false
 	case slices.Contains(clusterFlags, name) && !slices.ContainsFunc(clusterFlags, isTyped):
 		return settings[name].From == command.FromEnv // the variable may have been set for one command only

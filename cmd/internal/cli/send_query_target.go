@@ -19,8 +19,8 @@ import (
 	"github.com/parley-mesh/parley/internal/text/suggest"
 )
 
-// This file determines which nodes "parley request --all" addresses. Besides --to, it supports the forms of version 0.5,
-// in which the first argument is a group, '*', or already the body.
+// This file determines which nodes "parley request --all" addresses. Besides --to, it supports the syntax of version
+// 0.5, where the first argument is a group, '*' or the body.
 
 // cancelTime is how long the user has to cancel a query whose only argument may have been meant as its target.
 const cancelTime = 3 * time.Second
@@ -123,7 +123,8 @@ func describeBody(body []byte) string {
 	return sprintf("the body %q", body)
 }
 
-// rejectReceiverAsBody refuses a query to all nodes whose only argument looks like an attempt to address fewer nodes.
+// rejectReceiverAsBody refuses a query to all nodes if the body looks like a node or group, which the user probably
+// meant as the target.
 func rejectReceiverAsBody(ctx context.Context, m admin.Cluster, all api.Audience, body string) error {
 	const asBody = "To send it to all nodes as the body, add --to '*'"
 	if resemblesNodes(body, slices.AppendSeq(slices.Clone(all.Nodes), maps.Keys(all.Unreached))) {
@@ -141,7 +142,8 @@ func rejectReceiverAsBody(ctx context.Context, m admin.Cluster, all api.Audience
 	return usage("%s looks like a group; write it as --to %s. %s", quote(body), display.Argument(group, "@GROUP"), asBody)
 }
 
-// resemblesNodes reports whether text is a comma-separated list that has a name, a misspelling or a glob of one of nodes.
+// resemblesNodes reports whether any item of the comma-separated text is a node's name, a misspelling of one, or a glob
+// that matches one.
 func resemblesNodes(text string, nodes []string) bool {
 	for item := range strings.SplitSeq(text, ",") {
 		if codec.ValidName(strings.NewReplacer("*", "x", "?", "x").Replace(item)) != nil {
