@@ -10,9 +10,9 @@ import (
 	"github.com/parley-mesh/parley/internal/net/underlay"
 )
 
-// The public interfaces between components, such as unicast.Directory and broadcast.Sender, cannot gain methods. The
-// interfaces below are their optional extensions. They are small, because a user's type may have only some of them.
-// Each implementation asserts them at compile time, and each consumer resolves them in its deps.go.
+// The interfaces in this file are optional extensions of public interfaces, such as unicast.Directory and
+// broadcast.Sender, which cannot gain methods. They are small, because a user's type may implement only some of them.
+// Implementations assert them at compile time, and consumers look them up in their deps.go.
 
 // Extensions of a directory. *cluster.Node implements all of them, and documents their methods.
 type (
@@ -22,7 +22,7 @@ type (
 	// Addressed reports the address at which other nodes reach this one.
 	Addressed interface{ Addr() string }
 
-	// Instanced reports the ID of the node's current run.
+	// Instanced reports the node's instance ID, which changes at each restart.
 	Instanced interface{ Instance() uint64 }
 
 	// Versioned has a counter that changes with the directory, so that lookups can be cached.
@@ -42,7 +42,7 @@ type (
 		Overdue(service string) map[string]error
 	}
 
-	// Roster also lists the members that are down.
+	// Roster lists the expected members, including those that are down.
 	Roster interface {
 		Expected(group string, leftWithin time.Duration) map[string]error
 		IsObserver() bool
@@ -83,7 +83,8 @@ type (
 	NodeInstance interface{ NodeInstance() uint64 }
 )
 
-// Reasoner is an error with a shorter text that omits the operation and the node, for an outer error that has both.
+// Reasoner is an error that also has a short text without the operation and the node, for use in an outer error that
+// already names them.
 type Reasoner interface{ Reason() string }
 
 // Extensions of a sender or mailbox. *unicast.Messenger implements all of them, and documents their methods.
@@ -145,7 +146,7 @@ type (
 type Node interface {
 	// Network returns the node's network, or nil for the system's.
 	Network() underlay.Network
-	// Ticker returns the schedule on which periodic work shares its wake-ups.
+	// Ticker returns the shared schedule that aligns the wake-ups of periodic work.
 	Ticker() await.AlignedTicker
 }
 
@@ -158,7 +159,7 @@ type GossipDigester interface {
 
 // OwnGroupLister is the internal API with which a *cluster.Node lists its groups without reading other nodes' services.
 type OwnGroupLister interface {
-	// OwnGroups returns the keys of GroupDirectory.Groups that list this node.
+	// OwnGroups returns the groups that this node is a member of.
 	OwnGroups() []string
 }
 

@@ -5,11 +5,11 @@ import (
 	"time"
 )
 
-// RecipientChecker is the internal API with which a *unicast.Messenger tells a reliable broadcast which of its
-// recipients are shutting down gracefully.
+// RecipientChecker lets a reliable broadcast find out which of its recipients are shutting down gracefully.
+// *unicast.Messenger implements it as an internal API.
 type RecipientChecker interface {
-	// Mailbox returns the current instance of node, and reports whether that instance has a mailbox or has withdrawn
-	// it within the given time.
+	// Mailbox returns the current instance of node. ok reports whether that instance has a mailbox, or withdrew it at
+	// most withdrawnWithin ago.
 	Mailbox(ctx context.Context, node string, withdrawnWithin time.Duration) (instance uint64, ok bool)
 
 	// IsLeaving reports whether a send failed with err because the instance is shutting down or has left, and whether
@@ -23,8 +23,8 @@ type RecipientChecker interface {
 
 // InstanceWatcher is the internal API of a *cluster.Node on which a RecipientChecker relies.
 type InstanceWatcher interface {
-	// AwaitServices waits for a background fetch of node's services, unless that fetch is overdue. It returns when
-	// the node's current status was first listed.
+	// AwaitServices waits for a background fetch of node's services, unless that fetch is overdue. The result is the
+	// time at which the node entered its current status in the member list.
 	AwaitServices(ctx context.Context, node string) (since time.Time)
 
 	// HasLeft reports whether an instance has left gracefully. With wait, if the instance is still listed as alive,

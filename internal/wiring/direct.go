@@ -8,19 +8,19 @@ import (
 // DirectGossip is the internal API of a *cluster.Node with which package broadcast sends best-effort messages to each
 // member directly, instead of gossiping them.
 type DirectGossip interface {
-	// DirectPeers returns the members that direct broadcasts go to. The caller must not modify the result, which is
-	// the same pointer until something may have changed.
+	// DirectPeers returns the members that direct broadcasts go to. The caller must not modify the result. The same
+	// pointer is returned until the members may have changed.
 	DirectPeers() *DirectPeers
 
-	// AdmitDirect charges a payload of that size to the node's rate limit. It returns the errors of Gossip.
+	// AdmitDirect charges size bytes to the node's rate limit. It returns the same errors as Gossip.
 	AdmitDirect(size int) error
 
-	// RefuseDirect counts a payload that the node's links cannot carry, and returns the busy error for it. rate is
-	// the number of messages per second that they currently carry.
+	// RefuseDirect counts a payload as rejected because the node's links are saturated, and returns the busy error for
+	// it. rate is their current throughput, in messages per second.
 	RefuseDirect(size int, rate float64) error
 
-	// GossipAgain gossips a payload that some members already have, and reports false if that would take more
-	// than a share of the gossip budget.
+	// GossipAgain gossips a payload that some members already have. It returns false instead if that would use too much
+	// of the gossip budget.
 	GossipAgain(payload []byte) bool
 
 	// CountDropped counts accepted messages that were not delivered to a live member.
@@ -45,7 +45,7 @@ type DirectGossip interface {
 
 // DirectConsumer has the callbacks of a gossip consumer that sends directly.
 type DirectConsumer struct {
-	// Receive replaces the consumer's receive function for payloads that were addressed to this node, not gossiped.
+	// Receive handles payloads that were sent directly to this node, instead of the consumer's usual receive function.
 	Receive func(payload []byte)
 
 	// Drain waits for the delivery of pending messages. The node calls it before it leaves.
@@ -54,8 +54,8 @@ type DirectConsumer struct {
 
 // DirectPeers is a snapshot of the other members that accept direct broadcasts.
 type DirectPeers struct {
-	// ByInstance has the live members, and the failed ones, which may return. It is nil if this node is a leaf or an
-	// observer, or has stopped.
+	// ByInstance holds the live members, and also the failed ones, because they may return. It is nil if this node is a
+	// leaf or an observer, or has stopped.
 	ByInstance map[uint64]DirectPeer
 
 	// NeedsGossip means that new broadcasts must be gossiped: the cluster is large, a member runs an earlier release,

@@ -6,8 +6,8 @@ import (
 	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 )
 
-// The errors in this file expose the structure of the library's errors to the agent, which words them for the
-// command line and must not depend on their text.
+// The errors in this file are structured, so that the agent can reword the library's errors for the command line
+// without parsing their text.
 
 // InterruptedError reports how far an operation had progressed when it was stopped.
 type InterruptedError struct {

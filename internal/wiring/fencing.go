@@ -36,9 +36,9 @@ func (s Fence) IsFenced() bool {
 	return slices.Contains(lineage.Former, s.Instance) && s.HasDelivered(lineage.Current)
 }
 
-// AwaitListed waits until the sender's instance is known, and must be called before its first message. A restarted
-// node's messages can arrive before the gossip about it, without which IsFenced would not block its predecessor. mu
-// guards HasDelivered, and is unlocked during the wait.
+// AwaitListed waits, for up to gossipWait, until the sender's instance is known. Call it before delivering the
+// instance's first message. A restarted node's messages can arrive before the gossip that IsFenced needs to block its
+// predecessor. mu guards HasDelivered, and is unlocked during the wait.
 func (s Fence) AwaitListed(ctx context.Context, mu *sync.Mutex) {
 	backoff := await.Backoff{Min: 10 * time.Millisecond, Max: gossipWait / 10}
 	for start := time.Now(); time.Since(start) < gossipWait && ctx.Err() == nil; {

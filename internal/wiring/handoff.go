@@ -7,8 +7,8 @@ import (
 	"github.com/parley-mesh/parley/internal/await"
 )
 
-// HandoffDone reports the result of a message that a handler has accepted into a queue, as the agent does for each
-// listener and [KeyedQueue] for each topic. It must be called exactly once, and not under a lock.
+// HandoffDone reports the result of a message that a handler has queued for later processing. It must be called exactly
+// once, and not under a lock.
 type HandoffDone func(err error)
 
 // HandoffCount counts the messages that a handler has queued but not finished. Its methods are safe for concurrent

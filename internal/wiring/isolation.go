@@ -18,7 +18,8 @@ type Isolator interface {
 	IsReserved(group, topic string) bool
 }
 
-// ErrWorkerSurvived means that a job needs no isolation, because its worker only lost its connection and still has it.
+// ErrWorkerSurvived means that a job needs no isolation, because its worker did not crash: it only lost its connection,
+// and still has the job.
 var ErrWorkerSurvived = errors.New("its worker has reconnected and still has the job")
 
 // ErrInterrupted is the cause of the error of a stored job whose worker shut down gracefully before the job finished.

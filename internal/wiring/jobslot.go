@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// JobSlot is the handler slot that a Messenger holds for a stored job. The inbox releases it while the job's commit is
-// still in progress. It is safe for concurrent use.
+// JobSlot is the handler slot that a Messenger holds for a stored job. It lets the inbox release the slot early, while
+// the job's commit is still in progress. It is safe for concurrent use.
 type JobSlot interface {
 	// Waited returns how long the job has waited for the slot at this node.
 	Waited() time.Duration

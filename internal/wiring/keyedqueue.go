@@ -14,8 +14,8 @@ const (
 	laneBytes = 8 << 10 // for the lane's goroutine
 )
 
-// KeyedQueue runs tasks with the same key in order, and tasks with different keys concurrently. Each key has a lane.
-// Its methods are safe for concurrent use.
+// KeyedQueue runs tasks with the same key in order, and tasks with different keys concurrently. Each key has its own
+// FIFO queue, called a lane. All methods are safe for concurrent use.
 type KeyedQueue[K comparable] struct {
 	limit int // maximum bytes waiting in one lane
 
@@ -64,7 +64,7 @@ func (x *KeyedQueue[K]) addLocked(key K, size int, run func()) bool {
 		}
 		l = new(lane)
 		x.lanes[key] = l
-		go x.work(key, l) // Wait waits for it
+		go x.work(key, l) // KeyedQueue.Wait waits for this goroutine
 	} else if l.bytes > 0 && l.bytes+t.bytes > x.limit || !x.memory.Take(t.bytes) {
 		return false
 	}

@@ -15,15 +15,15 @@ type CallOptions struct {
 
 // PutOptions are the options of an outbox Put that only the agent uses. The zero value has none.
 type PutOptions struct {
-	// PlainKey is the caller's own idempotency key, if the message has its bound form; see protocol.BindKey.
+	// PlainKey is the caller's original idempotency key, if the message's key was made by protocol.BindKey.
 	PlainKey string
 
-	// UniqueID prevents a short ID such as depot/1, which other nodes also issue. All later messages for the same
-	// receiver then have unique IDs too.
+	// UniqueID requests a cluster-wide unique ID instead of a short one such as depot/1, which other nodes also issue.
+	// All later messages for the same receiver then have unique IDs too.
 	UniqueID bool
 
-	// OnQueued, if not nil, is called once the message's position in the order is fixed. The caller may then start
-	// the next Put, so that both share one write to disk. A Put that fails may not call it.
+	// OnQueued, if not nil, is called once the message's position in the order is fixed. The caller may then start the
+	// next Put, so that both share one write to disk. If Put fails, OnQueued might not be called.
 	OnQueued func()
 
 	// Origin is the node that stores a job in a shared outbox. In a secured cluster, it has the format of
@@ -48,7 +48,8 @@ type Options struct {
 	ByTopic     bool             // see parley.Config.OrderByTopic
 
 	// MayDisableStore lets an outbox or inbox open although its file is unusable. Its calls then fail, and its Stats
-	// report the cause. The agent sets this, because it may be the only way to reach its machine.
+	// report the cause. The agent sets this so that it still starts, because it may be the only way to reach its
+	// machine.
 	MayDisableStore bool
 
 	// SharedOutbox opens an outbox for the group jobs of many nodes. Each Put then needs PutOptions.Origin.
@@ -57,15 +58,14 @@ type Options struct {
 	// Journal, if not nil, replaces the file of a shared outbox. The Outbox then ignores its directory.
 	Journal Journal
 
-	// ExplainFull makes an SP listener that has no capacity for a connection tell the dialer which limit it has reached.
-	// That is not part of SP, so only the endpoints between nodes set it.
+	// ExplainFull makes an SP listener tell a rejected dialer which connection limit was reached. That extends SP, so
+	// it is set only for endpoints between nodes.
 	ExplainFull bool
 
 	// Isolator is set for an inbox whose handler passes jobs to other processes. If nil, the node itself is the worker.
 	Isolator Isolator
 
-	// SharesProcess is for bench/fleet, which runs thousands of nodes in one process. The node does not treat a stall
-	// of the process as a suspend, and rarely polls its identity's files. That delays revocations, so nothing else
-	// may set it.
+	// SharesProcess is only for bench/fleet, which runs thousands of nodes in one process. The node does not treat a
+	// stall of the process as a suspend, and rarely polls its identity's files, which delays revocations.
 	SharesProcess bool
 }

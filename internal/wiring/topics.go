@@ -29,31 +29,32 @@ const (
 // node. A *cluster.Node with an identity provides one to package pubsub. Its methods are safe for concurrent use, and
 // only Find blocks.
 //
-// Every node declares first and then calls Find. If a publisher and a subscriber both get complete results, whichever
-// came second has therefore found the other.
+// Every node must declare its patterns or topics before it calls Find. Then, if a publisher and a subscriber both get
+// complete results, at least one of them finds the other.
 type TopicDirectory interface {
-	// DeclarePatterns replaces this node's patterns. Each value is the revision of the latest subscription to the
-	// pattern, and revision is that of the latest change. The directory takes ownership of the map.
+	// DeclarePatterns replaces this node's patterns. patterns maps each pattern to the revision of its latest
+	// subscription, and revision identifies the latest change overall. The directory takes ownership of the map.
 	DeclarePatterns(revision uint64, patterns map[string]uint64)
 
-	// DeclareTopics replaces the topics that this node publishes on. A trailing * makes a topic a prefix. An observer
-	// passes as lease how long it will rely on a result of Find. The directory takes ownership of the slice.
+	// DeclareTopics replaces the topics that this node publishes on. A trailing * makes a topic a prefix. For an
+	// observer, lease is how long it will rely on a result of Find. The directory takes ownership of the slice.
 	DeclareTopics(topics []string, lease time.Duration)
 
 	// Find returns the publishers that match q. If the result is complete, all subscribers to this node's topics are
 	// also available from TakeUpdates. Find gives up shortly after q.Timeout.
 	Find(ctx context.Context, q TopicQuery) TopicResult
 
-	// TakeUpdates returns the changes since its previous call. The channel is closed when there are more subscribers.
+	// TakeUpdates returns the changes since its previous call. The channel is closed when new subscribers appear.
 	TakeUpdates() (TopicUpdates, <-chan struct{})
 
-	// View returns this node's current access to the directory. A change closes the channel of Node.GroupsChanged.
+	// View returns the directory's current state, as seen from this node. A change closes the channel of
+	// Node.GroupsChanged.
 	View() TopicView
 
 	// Recipients is like Node.Recipients, but omits leaves.
 	Recipients(service string) map[string]bool
 
-	// Covers reports whether an instance is a leaf whose declaration this member has.
+	// Covers reports whether an instance is a leaf whose declaration is stored at this member.
 	Covers(TopicInstance) bool
 }
 
@@ -98,10 +99,10 @@ type TopicView struct {
 	// homes.
 	Era uint64
 
-	HasHomes bool // without homes, every result is complete and empty
+	HasHomes bool // if false, every result of Find is complete and empty
 	IsLeaf   bool
 	IsCutOff bool // this leaf currently has no home, so it does not learn of new subscribers
-	IsFlat   bool // there is no directory, as for a leaf with only older homes, so the member list has to be used
+	IsFlat   bool // no directory is available, as for a leaf with only older homes; use the member list
 
 	HasOldMembers bool // a live member cannot use the directory
 	HasOldNodes   bool // a live member, leaf or observer cannot use the directory; a leaf learns this with each Find

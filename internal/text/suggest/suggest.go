@@ -22,8 +22,8 @@ func Word(word string, candidates []string) string {
 	return best
 }
 
-// Words returns up to three candidates, the closest first. It suits names that differ little, such as those of nodes:
-// it allows one change for each two letters, and two changes at most.
+// Words returns up to three close candidates, the closest first. It suits short, similar names, such as those of nodes.
+// It allows one edit per two letters, and two edits at most.
 func Words(word string, candidates []string) []string {
 	word = strings.ToLower(word)
 	var byDistance [3][]string

@@ -8,7 +8,7 @@ import (
 // nextTag matches a separator that is followed by the KEY= of a tag.
 var nextTag = regexp.MustCompile(`[,; ]+([A-Za-z0-9][\w./-]*=)`)
 
-// Tags returns the tags that a user probably meant by one KEY=VALUE such as "role=web,zone=a". It returns nil if tag
+// Tags splits a KEY=VALUE that was probably meant as several tags, such as "role=web,zone=a". It returns nil if tag
 // looks like a single tag, even one whose value is a list ("zones=a,b") or a list of pairs ("dn=cn=a,ou=b").
 func Tags(tag string) []string {
 	tags := strings.Split(nextTag.ReplaceAllString(tag, "\n$1"), "\n")
