@@ -95,7 +95,7 @@ func printStart(c *command.Invocation, pastWarning string, start time.Time) {
 // printStored prints the ID of a stored message, and the reason if it has to wait. what is the start of the sentence.
 func printStored(c *command.Invocation, what, node string, s api.Stored) {
 	c.Notice("%s as %s%s", what, s.ID, display.Line(receiverText(node, s)))
-	// If node is a misspelled group, receiverText has already suggested the correction.
+	// If the user forgot the "@" of a group, receiverText has already said so.
 	if s.Warning != "" && !s.MissesGroup(node) {
 		c.Notice("%s", s.Warning)
 	}

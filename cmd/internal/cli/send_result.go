@@ -47,7 +47,7 @@ type receiptLine struct {
 	File     string `json:"file,omitempty"` // local path
 	Path     string `json:"path,omitempty"` // path at the receiver
 	SHA256   string `json:"sha256,omitempty"`
-	TimeKept *bool  `json:"time_kept,omitempty"` // with --preserve
+	TimeKept *bool  `json:"time_kept,omitempty"` // the modification time was preserved; nil without --preserve
 }
 
 func failureLines(missed map[string]api.Failure) (lines []receiptLine) {

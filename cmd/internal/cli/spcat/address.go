@@ -14,8 +14,8 @@ import (
 
 type address struct {
 	listen bool
-	url    string // "" for a name
-	node   string // the only provider of the name to use; "" for all
+	url    string // "" if the address is a service name
+	node   string // restricts the name to this provider; "" for all providers
 	name   string
 }
 
@@ -55,7 +55,7 @@ func parseAddress(word string, listen bool) (address, error) {
 	return a, nil
 }
 
-// addresses returns the addresses of all flags, those to listen on first.
+// addresses parses the address flags, and returns the listening addresses first.
 func (o *socketOptions) addresses() ([]address, error) {
 	var all []address
 	for _, flag := range []struct {

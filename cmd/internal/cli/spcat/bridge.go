@@ -155,7 +155,6 @@ func warningLog(c *command.Invocation, verbose bool) *slog.Logger {
 
 const bridgeShutdownTimeout = 2 * time.Second
 
-// bridgeFault returns the fault for an address that cannot be used.
 func bridgeFault(a address, err error) error {
 	if f, ok := errors.AsType[*api.Fault](err); ok {
 		return f

@@ -45,7 +45,7 @@ $ parley sp req --dial answers -D ping`,
 	}
 }
 
-// exposed is an SP program whose name is offered while it passes its probes.
+// exposed is an SP program whose name is advertised while the program responds to probes.
 type exposed struct {
 	*command.Invocation
 	verbose       bool
@@ -151,11 +151,11 @@ func programURLs(url, bindHost string) (local, endpoint string, err error) {
 	return url, url, nil
 }
 
-// secured reports whether the nodes authenticate each other, which the program cannot do.
+// secured reports whether the nodes authenticate each other. The program cannot do that, so it then needs a bridge.
 func (x *exposed) secured() bool { return access.IsSecured(x.dir) }
 
-// offer advertises the program. In a secured cluster it advertises a bridge to the program,
-// which authenticates as the node.
+// offer advertises the program. In a secured cluster it instead advertises a bridge, which authenticates as the node
+// and forwards to the program.
 func (x *exposed) offer() error {
 	if !x.secured() {
 		return x.dir.Advertise(x.service, x.endpoint)
@@ -191,7 +191,6 @@ func (x *exposed) closeBridge() {
 	}
 }
 
-// watch probes the program every interval until ctx is done.
 func (x *exposed) watch(ctx context.Context, interval time.Duration) error {
 	tick := time.NewTicker(interval)
 	defer tick.Stop()

@@ -12,7 +12,6 @@ import (
 	"github.com/parley-mesh/parley/sp"
 )
 
-// attachFault returns the fault for an address that cannot be used.
 func (s *socketRun) attachFault(a address, err error) error {
 	if f, ok := errors.AsType[*api.Fault](err); ok {
 		return f

@@ -119,7 +119,8 @@ func (o *socketOptions) tlsFlags(f *command.Flags) {
 		Alias("k").Heading(tlsHeading)
 }
 
-// clusterFlags declares the cluster flags separately from other commands, because nngcat uses -k and --key for TLS.
+// clusterFlags declares the cluster flags. It cannot use command.JoinOptions.Flags, because nngcat uses -k and --key
+// for TLS.
 func (o *socketOptions) clusterFlags(f *command.Flags) {
 	c := &o.cluster
 	f.Seeds(&c.Join, "join", "resolve names without a local agent, through the seed at `HOST:PORT`; repeatable").Heading(command.JoinHeading)

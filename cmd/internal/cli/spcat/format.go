@@ -94,7 +94,7 @@ type Record struct {
 	Time   time.Time `json:"time"`
 	Kind   string    `json:"kind"`           // the receiving role
 	From   string    `json:"from"`           // the peer's address
-	Node   string    `json:"node,omitempty"` // the provider of a followed name
+	Node   string    `json:"node,omitempty"` // the node that provides the name, if --dial was given a name
 	Peer   string    `json:"peer,omitempty"` // the peer's authenticated name
 	Size   int       `json:"size"`
 	Body   *string   `json:"body,omitempty"`

@@ -14,7 +14,7 @@ import (
 type Input interface {
 	// Next returns the next body, or io.EOF after the last.
 	Next(ctx context.Context) ([]byte, error)
-	// Unfinished reports whether bodies were left after the last call of Next.
+	// Unfinished reports whether sending stopped before the input was used up.
 	Unfinished() bool
 }
 
@@ -47,8 +47,8 @@ type repeated struct {
 	returned int
 }
 
-// Repeat returns body count times, at least interval apart. A count of 0 means
-// no limit if there is an interval, and once otherwise.
+// Repeat returns an Input that yields body count times, at least interval apart. A count of 0 means no limit if there
+// is an interval, and once otherwise.
 func Repeat(body []byte, count int, interval time.Duration) Input {
 	if count == 0 && interval == 0 {
 		count = 1

@@ -70,8 +70,8 @@ func (in *Intake) Taken() int {
 	return in.taken
 }
 
-// Wait returns when Count messages are handled, printing fails, ctx is done, or Idle passes without a message. The
-// last case returns a *TimeoutError, unless some messages have arrived and Count is 0.
+// Wait returns when Count messages are handled, printing fails, or ctx is done. If Idle passes without a message, it
+// returns a *TimeoutError, or nil if Count is 0 and at least one message has arrived.
 func (in *Intake) Wait(ctx context.Context) error {
 	in.init()
 	var idle <-chan time.Time
@@ -99,7 +99,6 @@ func (in *Intake) Wait(ctx context.Context) error {
 	}
 }
 
-// idleError returns the result of Wait after Idle has passed without a message.
 func (in *Intake) idleError() error {
 	taken := in.Taken()
 	switch {
@@ -117,7 +116,7 @@ func (in *Intake) Receive(ctx context.Context, receive Receiver) error {
 	reading, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	done := make(chan error, 1)
-	go func() { // exits on the cancel below, and is waited for
+	go func() {
 		for {
 			m, err := receive(reading)
 			if err != nil {
