@@ -61,8 +61,8 @@ func Collector(node *parley.Node) prometheus.Collector {
 // whose value is zero are omitted. Scraping it on all N nodes of a cluster produces on the order of N²
 // series, so register it in a separate registry.
 //
-// If more than 256 leaves are peers, it omits the healthy ones, and includes at most 256 that are unresponsive or
-// have lost pushes. The totals of [Collector] cover all peers.
+// If more than 256 peers are leaves, the collector omits the healthy leaves, and includes at most 256 that are
+// unresponsive or have lost pushes. The totals of [Collector] cover all peers.
 func PeerCollector(node *parley.Node) prometheus.Collector {
 	c := new(collector)
 	peers := newTable[unicast.PeerStats](c, "parley_peer_", peerRows, "peer").Sparse()
@@ -78,11 +78,10 @@ func PeerCollector(node *parley.Node) prometheus.Collector {
 	return c
 }
 
-// maxLeafPeers limits the number of leaves that get individual series.
 const maxLeafPeers = 256
 
-// limitLeaves returns peers unchanged if at most maxLeafPeers are leaves. Otherwise it keeps only the unhealthy
-// leaves, up to that limit.
+// limitLeaves returns peers unchanged if at most maxLeafPeers are leaves. Otherwise it removes the healthy leaves, and
+// keeps at most maxLeafPeers unhealthy ones.
 func limitLeaves(peers []unicast.PeerStats, isLeaf func(string) bool) (kept []unicast.PeerStats) {
 	var troubled []unicast.PeerStats
 	leaves := 0

@@ -22,7 +22,8 @@ func (c *collector) addOutboxes(reporter *status.Reporter) {
 	})
 }
 
-// oldestSeconds returns the age of the oldest waiting message. An unreadable outbox does not hide another's backlog.
+// oldestSeconds returns the age of the oldest waiting message. If an outbox is unreadable and no other has a message,
+// it returns NaN.
 func oldestSeconds(boxes []*outbox.Outbox) (age float64) {
 	unreadable := false
 	for _, box := range boxes {
@@ -34,7 +35,7 @@ func oldestSeconds(boxes []*outbox.Outbox) (age float64) {
 		}
 	}
 	if unreadable && age == 0 {
-		return math.NaN() // an invalid metric would fail the whole scrape
+		return math.NaN() // reporting an error instead would fail the whole scrape
 	}
 	return age
 }

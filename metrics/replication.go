@@ -10,7 +10,7 @@ import (
 
 var serverStates = []replication.State{replication.Current, replication.Lagging, replication.Joining, replication.Stopped, replication.Missing}
 
-// addOutboxAt exports the node's list of servers, so that an alert can compare the lists.
+// addOutboxAt exports the node's list of outbox servers, so that an alert can detect nodes that disagree.
 func (c *collector) addOutboxAt(node *parley.Node) {
 	info := c.gauge("parley_shared_outbox_info", "Always 1; the label has the sorted names in this node's --outbox-at.", "servers")
 	c.add(func(ch sink) {

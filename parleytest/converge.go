@@ -16,9 +16,9 @@ const (
 	joinTime = 10 * time.Second // time for the code under test to start its node and join
 )
 
-// Converge waits until membership has converged: each running node lists exactly the running nodes in its
-// partition as alive, with their current tags and services. Nodes that fetch services on demand are made to
-// fetch them. Converge does not wait for a service on a host that a node does not allow.
+// Converge waits until membership has converged: each running node lists exactly the running nodes in its partition as
+// alive, with their current tags and services. Nodes that fetch services on demand are made to fetch them. Services
+// that a node ignores because of their host address are not waited for.
 //
 // The code under test has ten seconds to start and join the nodes configured with [Cluster.Config]. After
 // that, Converge ignores those that have not contacted any other node.
@@ -43,7 +43,8 @@ func (c *Cluster) awaitsJoin() bool {
 	})
 }
 
-// hasJoined reports whether this package has joined the latest instance, or the instance has seen another node.
+// hasJoined reports whether parleytest has joined the host's latest instance to the cluster, or the instance has seen
+// another node.
 func (h *host) hasJoined() bool {
 	n := h.node()
 	return n != nil && (h.instance.joins || slices.ContainsFunc(n.gossip.Members(), func(m cluster.Member) bool {
@@ -89,8 +90,8 @@ func (c *Cluster) wrongView(chosen func(a, b *host) bool) string {
 	return ""
 }
 
-// hasServices reports whether viewer's record seen has all the services of truth, except any that viewer ignores
-// because of their host.
+// hasServices reports whether seen, which is viewer's record of a node, has the same services as truth. It skips those
+// that viewer ignores because of their host address.
 func hasServices(viewer *cluster.Node, seen, truth cluster.Member) bool {
 	allowed := maps.Clone(truth.Services)
 	maps.DeleteFunc(allowed, func(service string, at cluster.Endpoint) bool {

@@ -89,7 +89,7 @@ type TopicUpdates struct {
 	// The revision is 0 for a node that cannot declare its patterns.
 	Subscribers map[TopicInstance]uint64
 
-	Leaves  map[string]struct{} // the names of the leaves whose records have changed
+	Leaves  map[string]struct{} // records that are not in Leaves may have changed too
 	Members bool                // any other record may have changed
 }
 

@@ -9,14 +9,15 @@ import (
 // LeafTracker is the internal API of a *cluster.Node for Config.LeavesOnDemand. A target is the name of a node, a
 // group, or empty for all nodes.
 type LeafTracker interface {
-	// Track keeps the leaves of target listed until release is called. It does not wait for them.
+	// Track keeps the leaves of target in the member list until release is called. It does not wait for them to appear.
 	Track(target string) (release func())
 
-	// AwaitTracked waits until the leaves of target are listed, and otherwise returns a HomeLookup error. A leaf
-	// without a home does not wait, and its error matches ErrPartialView.
+	// AwaitTracked waits until the leaves of target are in the member list. If the wait is interrupted, the error is a
+	// HomeLookup. A leaf without a home does not wait, and its error matches ErrPartialView.
 	//
-	// In a cluster without homes, an observer does not know the members that were down before it joined. It fetches
-	// them if target is "*" or a name that it does not list, and returns ErrPartialView if no member answers.
+	// In a cluster without homes, an observer does not know the members that were down before it joined. On such an
+	// observer, AwaitTracked fetches them if target is "*" or an unlisted name, and returns ErrPartialView if no member
+	// answers.
 	AwaitTracked(ctx context.Context, target string) error
 
 	// IsCutOff reports whether the node is a leaf without a home, whose lookups return ErrPartialView.
@@ -25,20 +26,20 @@ type LeafTracker interface {
 	// IsSelective reports whether the node currently omits leaves from its member list.
 	IsSelective() bool
 
-	// CountAtHome returns the size of the whole cluster, which takes a round trip. It reports false if the node's own
-	// list is complete, or if it has no home to ask.
+	// CountAtHome asks a home for the size of the whole cluster. It reports false if the node's own list is complete,
+	// or if it has no home to ask.
 	CountAtHome(ctx context.Context) (_ NodeCounts, ok bool)
 }
 
 // FleetSizer is the internal API of a *cluster.Node that lets a leaf pace its retries according to the size of its
 // fleet.
 type FleetSizer interface {
-	// RedialWindow returns the period over which a home's leaves should spread connections that all of them make. It
+	// RedialWindow returns the period over which leaves should spread their dials when all of them need to connect. It
 	// is zero on a member, in a small fleet, and without a home.
 	RedialWindow() time.Duration
 
-	// CheckUplink reports whether this node is a leaf with a home that answers its heartbeats in time. A leaf that
-	// saves power also sends a heartbeat, so that the next result is up to date.
+	// CheckUplink reports whether this node is a leaf with a home that answers its heartbeats in time. On a
+	// power-saving leaf, it also triggers a heartbeat, so that the next result is up to date.
 	CheckUplink() bool
 }
 
