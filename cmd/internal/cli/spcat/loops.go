@@ -9,7 +9,7 @@ import (
 	"github.com/parley-mesh/parley/internal/await"
 )
 
-// Times are the timeouts of the loops; 0 means none.
+// Times holds the timeouts of Send, Ask and Talk. Zero means no timeout.
 type Times struct {
 	Send    time.Duration // for queueing one message, including the wait for a peer
 	Receive time.Duration // for an answer, or for the next message
@@ -84,8 +84,8 @@ func Ask(ctx context.Context, in Input, ask Asker, p *Printer, t Times) (asked, 
 	}
 }
 
-// Talk sends the bodies of in, which may be nil, and receives concurrently. It returns when intake.Receive does or,
-// if linger is not 0, that long after the last body is sent.
+// Talk sends the bodies of in, which may be nil, and receives concurrently. It returns when intake.Receive returns. If
+// linger is not 0, it returns at the latest linger after sending the last body.
 func Talk(ctx context.Context, in Input, send Sender, receive Receiver, intake *Intake, t Times, linger time.Duration) (s Sent, err error) {
 	if in == nil {
 		return Sent{Complete: true}, intake.Receive(ctx, receive)
@@ -93,7 +93,7 @@ func Talk(ctx context.Context, in Input, send Sender, receive Receiver, intake *
 	talking, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	done := make(chan struct{})
-	go func() { // exits on the cancel below, and is waited for
+	go func() {
 		defer close(done)
 		var err error
 		s, err = Send(talking, in, send, t)

@@ -9,7 +9,7 @@ import (
 type Message struct {
 	Body []byte
 	From string // the peer's address
-	Node string // the provider of a followed name, or ""
+	Node string // the node that provides the name, if --dial was given a name
 	Peer string // the peer's authenticated name, or ""
 	Time time.Time
 }
@@ -39,7 +39,7 @@ func (e *TimeoutError) Error() string {
 
 func (e *TimeoutError) Unwrap() []error { return []error{context.DeadlineExceeded, e.Err} }
 
-// errDone cancels the other half of a loop that has finished.
+// errDone is the cause with which sending and receiving cancel each other after a normal finish.
 var errDone = errors.New("done")
 
 // withOptionalTimeout is context.WithTimeout, except that 0 means no timeout.

@@ -9,8 +9,8 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/cli/command"
 )
 
-// nngcatOptions are the flags of "parley sp" without a subcommand. As in nngcat, a flag
-// selects the role, so the flags of all roles are accepted at first.
+// nngcatOptions are the flags of "parley sp" without a subcommand. As in nngcat, a flag selects the role. The parser
+// therefore accepts the flags of all roles, and Run rejects those that do not apply.
 type nngcatOptions struct {
 	socketOptions
 	roleFlags       map[string]*bool // by name: req, req0

@@ -145,7 +145,8 @@ func openPull(s *socketRun) error {
 	}
 	s.sock = p.Socket
 	s.shutdown = func(ctx context.Context) error {
-		if !slices.ContainsFunc(s.addresses, address.isTCP) { // Shutdown would keep accepting messages until the peers pause
+		// Close instead on other transports, where Shutdown would keep accepting messages until the peers pause.
+		if !slices.ContainsFunc(s.addresses, address.isTCP) {
 			return closeWithin(ctx, p.Socket)
 		}
 		ctx, cancel := context.WithCancel(ctx)

@@ -5,11 +5,11 @@ import (
 	"time"
 )
 
-// A socket that sends to all peers skips the slow ones. The command throttles itself instead, so that they miss
-// nothing.
+// A socket that sends to all peers drops messages for slow ones. To avoid that, the command throttles itself with these
+// limits.
 const (
 	paceBytes = 256 << 10              // bytes sent between checks of the queues
-	paceQueue = 4 << 20                // a peer with this many queued bytes is slow; half of the queue's limit
+	paceQueue = 4 << 20                // queued bytes at which a peer counts as slow; half of the queue's limit
 	pacePoll  = 2 * time.Millisecond   // between checks of a slow peer
 	paceTime  = 500 * time.Millisecond // a queue that does not change for this long is stalled
 )

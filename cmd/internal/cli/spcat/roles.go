@@ -21,7 +21,7 @@ type role struct {
 	hasAll     bool // has --all
 	subscribes bool // has --subscribe
 
-	count       string        // the usage of --count
+	count       string        // help text of --count
 	recvTimeout time.Duration // the default of --recv-timeout
 
 	open func(*socketRun) error

@@ -15,8 +15,8 @@ import (
 )
 
 const (
-	noticeTime   = time.Second // before the wait for a peer is reported
-	shutdownTime = time.Second // for the shutdown after an interrupt, or after receiving
+	noticeTime   = time.Second // delay before the wait for a peer is reported
+	shutdownTime = time.Second // shutdown timeout after an interrupt, or after receiving
 )
 
 func (s *socketRun) run(ctx context.Context, node sp.Node) error {
@@ -53,7 +53,6 @@ func (s *socketRun) run(ctx context.Context, node sp.Node) error {
 	return s.runReceive(ctx)
 }
 
-// attach makes the socket listen on a or connect to it. For a listener it returns the bound URL.
 func (s *socketRun) attach(a address, node sp.Node) (bound string, err error) {
 	if a.listen && s.formsMesh(a.name) {
 		return s.joinMesh(node, a.name)
@@ -61,8 +60,7 @@ func (s *socketRun) attach(a address, node sp.Node) (bound string, err error) {
 	return a.attach(s.sock, node)
 }
 
-// formsMesh reports whether the command both listens on and dials name, in a role that can do so without connecting
-// to itself.
+// formsMesh reports whether the command both listens on and dials name, and its role supports such a mesh.
 func (s *socketRun) formsMesh(name string) bool {
 	if s.joinMesh == nil || name == "" {
 		return false
@@ -164,8 +162,8 @@ func (s *socketRun) runSend(ctx context.Context) error {
 	return s.finish(ctx, in, sent, err)
 }
 
-// finish shuts down a sending socket and reports the result. It drains the queued messages even if a later one failed
-// with err.
+// finish shuts down a sending socket and reports the result. err is the error from sending, if any. Messages that were
+// already queued are drained in either case.
 func (s *socketRun) finish(ctx context.Context, in Input, sent Sent, err error) error {
 	interrupted := ctx.Err() != nil
 	var (
@@ -241,7 +239,7 @@ func (s *socketRun) runReceive(ctx context.Context) error {
 	} else {
 		err = s.intake.Wait(ctx)
 	}
-	err = s.explain(ctx, err) // before the socket closes and forgets its peers
+	err = s.explain(ctx, err) // must run before the shutdown, because it inspects the peers
 	ending, cancel := context.WithTimeout(context.WithoutCancel(ctx), shutdownTime)
 	defer cancel()
 	_ = s.shutdown(ending) // disconnects peers that are still sending
@@ -273,7 +271,7 @@ func (s *socketRun) runAsk(ctx context.Context) error {
 	case err != nil && ctx.Err() != nil && waiting:
 		return api.NewFault(api.CodeCanceled, api.Unknown, fmt.Sprintf("interrupted while waiting for a reply (%s)", api.Unknown), err)
 	case err != nil:
-		return s.explain(ctx, err) // before the socket closes and forgets its peers
+		return s.explain(ctx, err) // must run before the socket closes, because it inspects the peers
 	case s.missing > 0:
 		return api.NewFault(api.CodePartial, "", fmt.Sprintf("%s, and %s missing", display.Count(answers, "answer"), countedAre(s.missing)), nil)
 	}

@@ -74,7 +74,7 @@ type socketRun struct {
 	ask      Asker
 	joinMesh func(node sp.Node, name string) (string, error) // listens on and dials the same name; only for bus
 	shutdown func(context.Context) error
-	missing  int // total across all surveys
+	missing  int // respondents that did not answer, summed over all surveys
 }
 
 func (o *socketOptions) Run(ctx context.Context, c *command.Invocation) error {
