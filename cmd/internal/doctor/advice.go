@@ -11,7 +11,8 @@ const syncCharter = "parley ca sync"
 // adviceForNewAddress is for members that may no longer be at their last known address.
 const adviceForNewAddress = "If a node runs at a new address, connect to it with `parley join HOST:PORT`."
 
-// adviceForGone explains how to remove failed nodes from the diagnosis. It returns the end of a Finding.Do and its command.
+// adviceForGone explains how to remove permanently failed nodes from the member lists. Callers append do to Finding.Do,
+// and use cmd as Finding.Command.
 func (e *evidence) adviceForGone(nodes []string) (do, cmd string) {
 	// Revoking a node that joined with a pattern invitation would also reject the next machine with that host name.
 	revocable := slices.DeleteFunc(slices.Clone(nodes), e.isOfPattern)
@@ -34,7 +35,7 @@ func (e *evidence) adviceForGone(nodes []string) (do, cmd string) {
 // maxForgetCommand limits a command that lists names, so that it also fits into a sentence.
 const maxForgetCommand = 300
 
-// forgetCommand returns the command that forgets exactly these nodes. Other failed nodes have their own findings.
+// forgetCommand returns the command that forgets these nodes, and no other failed ones.
 func forgetCommand(nodes []string) string {
 	if len(nodes) == 1 {
 		return command("parley members --forget --name %s", nodes[0])

@@ -11,8 +11,8 @@ import (
 	"github.com/parley-mesh/parley/status"
 )
 
-// Backlog asks the nodes how many jobs they store for one group, or for each group if group is empty. Like a live
-// view, it asks all members but only a limited number of leaves.
+// Backlog asks the nodes how many jobs they store for one group, or for each group if group is empty. It asks all live
+// members, but only a limited number of leaves.
 func (x *Examiner) Backlog(ctx context.Context, group string) backlog.Summary {
 	leavesLeft := x.leafLimit()
 	reports := make(map[string]backlog.Report)

@@ -34,7 +34,6 @@ type Finding struct {
 	Since   time.Time `json:"since,omitzero"`
 }
 
-// A check is one diagnostic test.
 type check struct {
 	code    string
 	passed  string

@@ -160,7 +160,8 @@ func missingIssuers(e *evidence) []Finding {
 			renewing = append(renewing, n.Name)
 		}
 	}
-	if len(renewing) == 0 || slices.ContainsFunc(e.nodes, isIssuer) || e.explained[e.self] { // if this node is at fault, it cannot see any issuer
+	// If a finding already blames this node, it may simply be unable to see the issuers.
+	if len(renewing) == 0 || slices.ContainsFunc(e.nodes, isIssuer) || e.explained[e.self] {
 		return nil
 	}
 	f := Finding{

@@ -21,8 +21,8 @@ func (e *evidence) describeExpiry(until time.Time) string {
 	return "expires in " + span(until.Sub(e.now))
 }
 
-// expiringCAs returns one finding for each CA that expires soon. Once a CA has expired, all other findings about its
-// nodes are treated as symptoms.
+// expiringCAs returns one finding for each CA that expires soon. If a CA has expired, it marks the affected nodes as
+// explained, which suppresses findings about the symptoms.
 func expiringCAs(e *evidence) (found []Finding) {
 	byEnd := make(map[int64][]string)
 	for n := range e.reporters {

@@ -18,12 +18,12 @@ import (
 type Host interface {
 	Version() string
 
-	// WithNode calls do with the service directory of the local agent or, with --join, of a temporary node. Services
-	// that do advertises stay registered until it returns.
+	// WithNode calls do with the service directory of the local agent or, with --join, of a temporary node. Advertised
+	// services stay registered until do returns.
 	WithNode(ctx context.Context, c *command.Invocation, cluster Cluster, do func(context.Context, sp.Node) error) error
 
-	// Offers returns the names that live members offer in role, or in any role if that is
-	// empty. It is for completion, and returns nothing if it fails.
+	// Offers returns the names that live members offer in role, or in any role if role is empty. It is for shell
+	// completion, and returns nil on error.
 	Offers(ctx context.Context, c *command.Invocation, cluster Cluster, role string) []Offer
 
 	// ExposePort runs "expose" for a program that does not speak SP.

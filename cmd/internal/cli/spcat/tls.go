@@ -14,7 +14,7 @@ const maxPEMFile = 4 * fsutil.MiB
 
 func (o *socketOptions) tlsConfig(addresses []address) (*tls.Config, error) {
 	ca, cert, key := o.cacert, o.cert, o.tlsKey
-	// With --join, --insecure refers to the cluster, whose names may be offered without TLS.
+	// With --join, --insecure permits an unsecured cluster, so it must not enable TLS by itself.
 	insecure := o.cluster.Insecure && len(o.cluster.Join) == 0
 	listens, wanted := false, ca != "" || cert != "" || key != "" || insecure
 	for _, a := range addresses {
