@@ -48,8 +48,8 @@ func (h *host) mayRun() bool {
 // An instance is one run of a node, starting when its configuration is created.
 type instance struct {
 	process *simnet.Process
-	bare    bool // the node is known only after Adopt
-	joins   bool // Start or StartBare joins the node, whereas code under test may never do so
+	bare    bool // a bare cluster.Node, which is unknown until Adopt is called
+	joins   bool // Start or StartBare joins this instance to the cluster
 
 	mu   sync.Mutex // guards node, which the code under test starts on another goroutine
 	node *node
@@ -87,7 +87,7 @@ func (i *instance) adopt(n *node) {
 	i.node = n
 	i.mu.Unlock()
 	if i.process.Killed() {
-		_ = n.close() // the error is ignored, as in kill
+		_ = n.close()
 	}
 }
 

@@ -16,7 +16,7 @@ import (
 // These are the operations of a keyCall.
 const (
 	opList   = "list"
-	opFetch  = "fetch" // like list, but returns the keys, which any node with a certificate has anyway
+	opFetch  = "fetch" // like list, but returns the secret keys, which any certified node can get anyway
 	opAdd    = "add"
 	opUse    = "use"
 	opRemove = "remove"
@@ -27,8 +27,8 @@ type keyCall struct {
 	ID  string `json:"id,omitempty"`  // for use and remove
 	Key []byte `json:"key,omitempty"` // for add
 
-	// Since is the time at which a key becomes primary, in Unix milliseconds. It is set for use, and is the same for
-	// all nodes.
+	// Since is the time at which the key becomes primary, in Unix milliseconds. It is set only for opUse, and is the
+	// same for all nodes.
 	Since int64 `json:"since,omitempty"`
 }
 
@@ -46,7 +46,7 @@ type answer struct {
 	Since int64    `json:"since,omitempty"` // when the first key became primary
 	Next  *version `json:"next,omitempty"`  // for fetch; a newer key that the node will adopt if others do
 
-	// Age is the node's uptime in milliseconds. It breaks ties in favor of the older node if keys were never rotated.
+	// Age is the node's uptime in milliseconds. If keys were never rotated, the oldest node's key wins a tie.
 	Age int64 `json:"age,omitempty"`
 
 	Revoked RevocationList `json:"revoked,omitzero"` // omitted by older releases
@@ -54,7 +54,7 @@ type answer struct {
 	from string
 }
 
-// validID reports whether id is eight hexadecimal digits. IDs end up in logs and on terminals.
+// validID reports whether id is eight hexadecimal digits, and thus safe to log and print.
 func validID(id string) bool { return len(id) == 8 && strings.Trim(id, "0123456789abcdef") == "" }
 
 func (a *answer) hasIDs() bool {
@@ -68,8 +68,9 @@ func (a *answer) hasKeys() bool {
 
 // serve handles a key request from another node. It is a unicast.ReservedFunc.
 func (k *Keys) serve(ctx context.Context, from string, body []byte) ([]byte, error) {
-	// A rotation queries all nodes before it creates a key, so reloading here keeps the new key from recently revoked
-	// nodes. If the reload fails, the node keeps its previous identity and reports the error elsewhere.
+	// Reload the revocation list, so that recently revoked nodes do not get the new key: a rotation queries all nodes
+	// before it creates the key. If the reload fails, the node keeps its previous identity and reports the error
+	// elsewhere.
 	_ = k.dir.ReloadIdentity()
 	var c keyCall
 	if err := decode(body, &c); err != nil {
@@ -128,7 +129,7 @@ func (k *Keys) apply(c keyCall) (a answer, err error) {
 		switch {
 		case requested.After(since):
 			since = requested
-		case !requested.IsZero() && k.ring.IDs()[0] == c.ID: // this node has already adopted the key from a node that was told earlier
+		case !requested.IsZero() && k.ring.IDs()[0] == c.ID: // already adopted from a node that got this request earlier
 		default: // ensure that since increases, regardless of the clocks
 			since = since.Add(time.Millisecond)
 			if now := time.Now(); now.After(since) {
@@ -143,7 +144,7 @@ func (k *Keys) apply(c keyCall) (a answer, err error) {
 	default:
 		err = fmt.Errorf("unknown key operation %.20q; check the versions of both nodes", c.Op)
 	}
-	a.IDs, a.Age = k.ring.IDs(), 1+int64(time.Since(k.opened)/time.Millisecond) // at least 1, because 0 is the age given to an untrusted node
+	a.IDs, a.Age = k.ring.IDs(), 1+int64(time.Since(k.opened)/time.Millisecond) // at least 1, to outrank nodes whose age is ignored
 	if k.deps.revocations != nil {
 		a.Revoked.Entries, a.Revoked.Digest = k.deps.revocations.Revocations()
 	} else if k.identity != nil {

@@ -15,7 +15,7 @@ import (
 )
 
 const (
-	// witnesses is how many nodes are asked for their keys.
+	// witnesses is how many nodes are asked for their keys, to confirm a change or to catch up.
 	witnesses = 5
 
 	// minWitnesses is the number of witnesses below which leaves are asked too. With fewer, a single node could be a
@@ -50,7 +50,7 @@ func (k *Keys) chooseWitnesses(except string, withLeaves bool) []string {
 	return append(members, leaves[:min(len(leaves), minWitnesses-len(members))]...)
 }
 
-// witness asks nodes for their keys. The error covers the nodes that failed to respond and are still members.
+// witness asks nodes for their keys. The error reports those that failed to respond and are still members.
 func (k *Keys) witness(ctx context.Context, nodes []string) (answers []answer, err error) {
 	ctx, cancel := context.WithTimeout(ctx, witnessTimeout)
 	defer cancel()
@@ -122,9 +122,9 @@ func (k *Keys) confirm(ctx context.Context, from string, c keyCall) error {
 //
 // CatchUp reports whether it adopted a key. It returns an error if no member responded.
 //
-// A single member must not be able to impose a key, because it could lock this node out. However, that member
-// may be the only witness of a rotation. This node therefore first announces that it is willing to adopt the
-// key, and adopts it once half of the other members that it queried are willing too.
+// A single member must not be able to impose a key, because it could lock this node out. However, that member may be
+// the only one that saw a rotation. This node therefore first announces that it is willing to adopt the key, and adopts
+// it once half of the other members that it queried are willing too.
 func (k *Keys) CatchUp(ctx context.Context) (changed bool, err error) {
 	if k.hasCharter() {
 		return false, nil
@@ -182,13 +182,13 @@ func (k *Keys) forgetOldLocked(own answer, votes []answer) (err error) {
 	return err
 }
 
-// A candidate is a key that this node could make primary. A reported time or age counts only if the reporting node
-// may change this node's keys. Since also counts if a majority reports it.
+// A candidate is a key that this node could make primary. Its Since and age come only from nodes that the policy allows
+// to change this node's keys, except that a Since reported by a majority also counts.
 type candidate struct {
 	version
 	reported  []int64 // the Since values reported by the nodes that use the key
 	age       int64   // uptime of the oldest node that uses the key
-	followers int     // number of nodes that have the key or would adopt it, minus one
+	followers int     // witnesses that have the key or would adopt it, minus one
 }
 
 // candidates returns the keys that this node and the witnesses use or would adopt, newest first. Ties, as with the
@@ -232,7 +232,8 @@ func (k *Keys) candidates(own answer, votes []answer) []*candidate {
 	})
 }
 
-// ringOf returns a keyring with key as the primary key, followed by the other keys that most of its users have.
+// ringOf returns a keyring with key as the primary key. It adds the secondary keys that are held by most of the nodes
+// whose primary is key.
 func ringOf(key []byte, votes []answer) [][]byte {
 	keys, users := [][]byte{key}, 0
 	holders := make(map[string]int)

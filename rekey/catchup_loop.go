@@ -9,8 +9,8 @@ import (
 const (
 	checkInterval = 2 * time.Second
 
-	// aloneCheckInterval applies while the node has no peers, so that a node that returns with an old key is not
-	// suspected for long.
+	// aloneCheckInterval applies while the node has no peers, so that a node that returns with an old key catches up
+	// quickly.
 	aloneCheckInterval = 300 * time.Millisecond
 
 	// maxCheckDelay is how long a node waits before asking again after the others had nothing new, or repeatedly
@@ -18,8 +18,8 @@ const (
 	maxCheckDelay = time.Minute
 )
 
-// catchUpLoop calls CatchUp whenever this node may have missed a rotation, until Close. The signs are packets that it
-// cannot decrypt, or more than one key in its ring, in which case others may be unable to decrypt its packets.
+// catchUpLoop calls CatchUp whenever this node may have missed a rotation, until Close. The signs of a missed rotation
+// are packets that the node cannot decrypt, and more than one key in its ring.
 func (k *Keys) catchUpLoop() {
 	timer := time.NewTimer(aloneCheckInterval)
 	defer timer.Stop()

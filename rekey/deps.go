@@ -8,7 +8,7 @@ import (
 // deps holds the optional interfaces of the Directory and Ring that were passed to Open.
 type deps struct {
 	leaves      wiring.LeafChecker
-	revocations wiring.RevocationLister // if nil, the identity's list is reported, if there is one
+	revocations wiring.RevocationLister // if nil, the identity's revocation list is used
 	members     wiring.ChangeNotifier   // if nil, the node polls
 	keys        wiring.KeyWatcher       // if nil, the node polls
 }

@@ -29,8 +29,8 @@
 // A node that was down during a rotation rejoins using its certificate and fetches the keys automatically. Every node,
 // including embedded ones, must run a Keys, because a live node that does not respond blocks all rotations.
 //
-// Leaves take part like members and may start a rotation. They are consulted as witnesses only if there are fewer than
-// three other members, and never by a leaf that is catching up.
+// Leaves take part like members and may start a rotation. A node that verifies its keys with others asks leaves only if
+// there are fewer than three other members. A leaf that is catching up never asks other leaves.
 //
 // # Access control
 //

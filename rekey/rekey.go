@@ -32,8 +32,8 @@ const withdrawTimeout = 10 * time.Second
 
 const maxConcurrent = 32
 
-// Ring holds the gossip keys of one node. *cluster.Keyring implements it and documents the methods. The first
-// key is the primary key, which encrypts, and Since returns when the cluster started using it.
+// Ring holds the gossip keys of one node. *cluster.Keyring implements it and documents the methods. The first key is
+// the primary key, which is used for encryption. Since returns when the cluster started using that key.
 type Ring interface {
 	IDs() []string
 	Secrets() [][]byte
@@ -90,8 +90,8 @@ type Keys struct {
 // Open starts answering key requests and catching up in the background, until Close is called. If log is nil,
 // slog.Default() is used.
 //
-// On a secured node, Open fails unless dir forwards the node's Identity method or mail forwards the context
-// passed to Allows.
+// On a secured node, Open must be able to find the node's identity. If dir and mail are wrappers, dir must forward the
+// Identity method, or mail must forward the context passed to Allows.
 func Open(dir Directory, mail Mail, ring Ring, log *slog.Logger) (*Keys, error) {
 	if log == nil {
 		log = slog.Default()
@@ -173,7 +173,7 @@ func (k *Keys) Add(ctx context.Context, key []byte) (id string, r Report, err er
 		key = make([]byte, keySize)
 		_, _ = rand.Read(key) // never fails
 	}
-	k.mu.Lock() // apply reads the keys and their IDs in two steps
+	k.mu.Lock() // needed because apply reads the keys and their IDs in two steps
 	id, err = k.ring.Add(key)
 	k.mu.Unlock()
 	if err != nil {
