@@ -19,9 +19,11 @@ func gossipKeyMismatches(e *evidence) (found []Finding) {
 	disputes := e.disputes(cluster.CauseOtherKey)
 	for peer, d := range sorted(disputes) {
 		if hasCertificates(e) && (e.byName[peer] == nil || e.explained[peer]) {
-			continue // a peer with a valid certificate will fetch the key, and for any other peer the key is not the cause
+			// The key is not the cause. A peer with a valid certificate fetches the key, and any other peer is rejected
+			// anyway.
+			continue
 		}
-		// Rejection is mutual. The side that more nodes reject is at fault.
+		// Both sides reject each other's key, so blame the side that more nodes reject.
 		if !slices.ContainsFunc(d.by, func(n string) bool { return len(distinct(disputes[n].by)) <= len(distinct(d.by)) }) {
 			continue
 		}
@@ -45,7 +47,8 @@ func gossipKeyMismatches(e *evidence) (found []Finding) {
 	return append(found, e.rejectingSeeds(cluster.CauseOtherKey, "have different gossip keys", do, compare)...)
 }
 
-// rejectingSeeds diagnoses from the side of a node that cannot join, which knows only the errors of its seeds.
+// rejectingSeeds finds the nodes whose seeds reject them for cause. A node that cannot join has no other evidence than
+// those errors.
 func (e *evidence) rejectingSeeds(cause cluster.RejectionCause, problem, do, cmd string) (found []Finding) {
 	for n := range e.reporters {
 		for _, s := range n.Seeds {

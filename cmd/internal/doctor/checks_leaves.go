@@ -14,7 +14,7 @@ func hasLeaves(e *evidence) bool {
 
 func (n *node) reportsLeaf() bool { return n.Report != nil && n.Reach != nil && n.Reach.Leaf }
 
-// homes returns the homes that a leaf reports being connected to, or without a report, those in its member record.
+// homes returns a leaf's homes according to its report. Without a report, it uses the member list.
 func (n *node) homes() []string {
 	if n.reportsLeaf() {
 		return n.Reach.Homes
@@ -53,7 +53,7 @@ func leavesShortOfHomes(e *evidence) (found []Finding) {
 		case n.alive() && !n.Leaf && n.OnePort:
 			members = append(members, n.Name)
 		case !n.reportsLeaf():
-		case e.explained[n.Name]: // for example by a rejected certificate
+		case e.explained[n.Name]: // another finding, such as a rejected certificate, covers this leaf
 		case len(n.Reach.Homes) == 0:
 			found = append(found, e.homeless(n))
 		case len(n.Reach.Homes) == 1:
@@ -86,8 +86,8 @@ func leavesShortOfHomes(e *evidence) (found []Finding) {
 	return found
 }
 
-// haveOneIngress reports whether the leaves have checked members other than home, and reach all of them only through
-// a relay into their private network.
+// haveOneIngress reports whether home is the leaves' only entry point to a private network. That holds if the leaves
+// have checked other members, and reach all of them only through a relay.
 func (e *evidence) haveOneIngress(leaves []string, home string) bool {
 	checked := false
 	for _, l := range e.links {
@@ -101,8 +101,8 @@ func (e *evidence) haveOneIngress(leaves []string, home string) bool {
 	return checked
 }
 
-// homeless describes a leaf without a home. Such a leaf lists all other nodes as failed, so those failures are marked
-// as explained.
+// homeless returns the finding for a leaf without a home. If that leaf is the examining node, it lists all others as
+// failed, so homeless marks them as explained.
 func (e *evidence) homeless(leaf *node) Finding {
 	f := Finding{
 		Result: Fail, Nodes: []string{leaf.Name}, Title: "The leaf " + name(leaf.Name) + " has no home",
@@ -149,8 +149,7 @@ func (e *evidence) homelessCause(leaf *node) string {
 	return ""
 }
 
-// awayLeaves notes the leaves that no home is in contact with. That is routine for laptops, and a leaf has no port to
-// probe for details.
+// awayLeaves notes the leaves that no home is in contact with. This is only a note, because it is routine for laptops.
 func awayLeaves(e *evidence) []Finding {
 	f := Finding{Result: Note}
 	for _, n := range e.nodes {
@@ -170,11 +169,11 @@ func awayLeaves(e *evidence) []Finding {
 	return []Finding{f}
 }
 
-// fewLeaves is the number of leaves with the same obstacle up to which each gets its own row.
+// fewLeaves is the most leaves with the same obstacle that each get their own row.
 const fewLeaves = 3
 
-// mayDescribeLeaves returns false if other checks have findings for all leaves. There is no note to give then, and
-// PASS would be wrong.
+// mayDescribeLeaves reports whether the "leaf" check applies. It is skipped if other findings cover all leaves, because
+// it would then wrongly pass as "No node is a leaf".
 func mayDescribeLeaves(e *evidence) bool {
 	explained := false
 	for n := range e.reporters {

@@ -17,7 +17,8 @@ func hasMaps(e *evidence) bool {
 
 type mapHolders struct {
 	byOption map[string][]string
-	conflict string // a conflict from any agent; the only evidence of a Go program's options
+	// conflict is a conflict that an agent reported. It is the only evidence of the options that a Go program uses.
+	conflict string
 }
 
 func conflictingMaps(e *evidence) (found []Finding) {

@@ -19,8 +19,8 @@ func (n *node) lists(other *node) bool {
 		slices.ContainsFunc(other.inbound, func(l link) bool { return l.from == n && l.Failed.IsZero() })
 }
 
-// omits reports whether n's report proves that n does not list other as alive. A report from an older release proves
-// nothing, and a truncated report covers only the range of names that it includes.
+// omits reports whether n's report proves that n does not list other as alive. Older releases report no list, and a
+// truncated list proves nothing outside its range of names.
 func (n *node) omits(other *node) bool {
 	alive := n.Membership.Alive
 	if len(alive) == 0 {
@@ -48,8 +48,8 @@ func (e *evidence) areSplit(a, b *node) bool {
 	if slices.ContainsFunc(a.inbound, isBlocked) || slices.ContainsFunc(b.inbound, isBlocked) {
 		return false
 	}
-	// Allow time for nodes that share a peer to learn of each other by gossip. Also, the live page may still hold a
-	// report from before the later node joined.
+	// Ignore reports that predate the later node's join, which the live page may still hold. If the nodes share a peer,
+	// also allow time for gossip between them.
 	joined := slices.MaxFunc([]time.Time{a.Since, b.Since}, time.Time.Compare)
 	if slices.ContainsFunc(a.Membership.Alive, func(peer string) bool { return slices.Contains(b.Membership.Alive, peer) }) ||
 		len(a.Membership.Alive) == 0 || len(b.Membership.Alive) == 0 {
@@ -107,12 +107,13 @@ type absence struct {
 	since      time.Time
 }
 
-// absent returns the missing members that the examining node does not list. Other checks cover members that it lists
-// as alive or failed. A member that it lists as left is not missing, even if another node still expects it.
+// absent returns the members that some node reports missing and that the examining node does not list at all. Other
+// checks cover members that it lists as alive or failed, and one that has left is not missing.
 func (e *evidence) absent() (a absence) {
 	members := make(map[string]status.Missing)
 	for n := range e.reporters {
-		if n.reportsLeaf() || e.explained[n.Name] { // a leaf may have slept through changes, and its homes report the same members
+		// A leaf's view may be stale after sleep, and its homes report the same missing members.
+		if n.reportsLeaf() || e.explained[n.Name] {
 			continue
 		}
 		for _, m := range n.Membership.Missing {
@@ -140,7 +141,7 @@ func (e *evidence) isAlone() bool {
 func missingMembers(e *evidence) []Finding {
 	a := e.absent()
 	hasFailedPeer := slices.ContainsFunc(e.nodes, func(n *node) bool { return n.down() && !n.Leaf })
-	if len(a.members) == 0 || e.isAlone() && hasFailedPeer { // node_failed reports that isolation
+	if len(a.members) == 0 || e.isAlone() && hasFailedPeer { // failedNodes reports this case
 		return nil
 	}
 	var missing, addrs []string

@@ -60,7 +60,7 @@ func proxyProtocolSenders(e *evidence) (found []Finding) {
 
 // failedHandshakes finds the addresses that accept TCP, but at which the member does not complete a handshake.
 func failedHandshakes(e *evidence) (found []Finding) {
-	// Lost packets have their own findings, which also cover a suspended process and a small MTU.
+	// Skip stalls on links that also lose UDP or have a small MTU, because other checks report those.
 	isBroken := func(l link) bool {
 		return l.handshakeFailed() && !l.throughIngress() && (!stall.isIn(l.Error) || !l.UDP.Closed() && l.MTU == 0)
 	}

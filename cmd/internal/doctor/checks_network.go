@@ -22,7 +22,7 @@ func (l link) isBlocked() bool {
 	return l.Gossip.Closed() && l.UDP != status.Open && l.Rep != status.Open && l.Pull != status.Open
 }
 
-// down reports whether n has failed, or responds to no node and is about to be listed as failed.
+// down reports whether n is listed as failed, or is still listed as alive but responds to no node.
 func (n *node) down() bool {
 	unanswered := n.Report == nil && len(n.inbound) > 0 && !slices.ContainsFunc(n.inbound, func(l link) bool { return !l.isBlocked() || l.works() })
 	return n.Status == cluster.Failed || n.alive() && unanswered
@@ -120,8 +120,8 @@ type blockage struct {
 	in, out []link
 }
 
-// blame attributes the broken links to as few nodes as it can, by repeatedly picking the node with the most. One
-// firewall thus produces one finding, however many peers it affects.
+// blame attributes the broken links to as few nodes as it can, so that one firewall produces one finding. It repeatedly
+// picks the node with the most broken links.
 func (e *evidence) blame(broken func(link) bool) (all []blockage) {
 	links := slices.DeleteFunc(slices.Clone(e.links), func(l link) bool {
 		return !broken(l) || !l.to.alive() || e.explained[l.to.Name] || e.explained[l.from.Name]
@@ -151,7 +151,6 @@ func (e *evidence) blame(broken func(link) bool) (all []blockage) {
 	return all
 }
 
-// links returns the broken links in both directions.
 func (b blockage) links() []link { return slices.Concat(b.in, b.out) }
 
 func (b blockage) peers() (all []*node) {
@@ -164,8 +163,8 @@ func (b blockage) peers() (all []*node) {
 	return all
 }
 
-// finding returns a finding with a firewall remedy. Its title is what, followed by the direction. ports returns the
-// closed ports of a link.
+// finding returns a finding that advises opening firewall ports. what starts the title, and ports returns the closed
+// ports of a link.
 func (b blockage) finding(result Result, what, protocol string, ports func(link) []string) Finding {
 	f := Finding{Result: result, Nodes: []string{b.Name}}
 	var in, out, hosts []string
@@ -222,8 +221,8 @@ func dataPorts(l link) (ports []string) {
 	return ports
 }
 
-// blameRoutes is like blame for links without a direct route. It groups the links that a relay compensates for
-// separately from those that do not work at all.
+// blameRoutes is like blame, for links without a direct route. Links that work through a relay are grouped separately
+// from those that do not work at all.
 func (e *evidence) blameRoutes(broken func(link) bool) []blockage {
 	return slices.Concat(
 		e.blame(func(l link) bool { return broken(l) && !l.works() }),
@@ -316,7 +315,8 @@ func unresponsiveSeeds(e *evidence) (found []Finding) {
 	seeds := make(map[string]dispute)
 	for n := range e.reporters {
 		for _, s := range n.Seeds {
-			// A seed that is now a live member will be retried within a minute, or has a finding about its ports.
+			// Skip a seed that is now a live member. Either a retry within a minute will succeed, or a port check
+			// reports it.
 			member := slices.ContainsFunc(e.byAddr[s.Addr], func(m *node) bool { return m.Addr == s.Addr && m.alive() })
 			homeless := n.reportsLeaf() && len(n.Reach.Homes) == 0
 			if s.Cause == "" && !member && !homeless && !e.explainedAt(s.Addr) && !e.missingAt[s.Addr] {

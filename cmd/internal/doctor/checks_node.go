@@ -12,7 +12,7 @@ func topicsWithoutListeners(e *evidence) (found []Finding) {
 	messages, last := make(map[string]uint64), make(map[string]time.Time)
 	for n := range e.reporters {
 		for _, u := range n.Unheard {
-			if n.crashesOn(u.Topic) { // crashingHandlers reports that
+			if n.crashesOn(u.Topic) { // crashingHandlers reports this case
 				continue
 			}
 			f := topics[u.Topic]
@@ -113,8 +113,8 @@ func fullLimits(e *evidence) (found []Finding) {
 	return found
 }
 
-// A node needs filesPerPeer descriptors for calls and pushes in both directions,
-// and filesBase for gossip, its files and its clients.
+// These constants estimate the file descriptors that a node needs. filesPerPeer covers calls and pushes in both
+// directions. filesBase covers gossip, files and clients.
 const (
 	filesPerPeer = 4
 	filesBase    = 256
