@@ -17,7 +17,7 @@ func (e *evidence) outboxUsers() map[string][]string {
 	return users
 }
 
-// serversWithout returns the servers in list that run with another list, or with none.
+// serversWithout returns the servers in list, an --outbox-at value, that report a different --outbox-at or none.
 func (e *evidence) serversWithout(list string) []string {
 	return slices.DeleteFunc(replication.Servers(list), func(server string) bool {
 		n := e.byName[server]
@@ -25,7 +25,7 @@ func (e *evidence) serversWithout(list string) []string {
 	})
 }
 
-// awaitsList reports whether n has a list that cannot take effect until other servers are restarted with it.
+// awaitsList reports whether n's --outbox-at cannot take effect until other servers are restarted with the same value.
 func (e *evidence) awaitsList(n *node) bool { return len(e.serversWithout(n.outboxAt())) > 0 }
 
 func (e *evidence) servingNodes() (serving []string) {
@@ -35,7 +35,8 @@ func (e *evidence) servingNodes() (serving []string) {
 		peers = serverNames(best.replication().Servers)
 	}
 	for n := range e.reporters {
-		if n.isSingleHost() || n.isLeader() && !slices.Contains(peers, n.Name) { // a server of the same outbox may have reported before a failover
+		// Skip a second leader of the same outbox, whose report probably predates a failover.
+		if n.isSingleHost() || n.isLeader() && !slices.Contains(peers, n.Name) {
 			serving = append(serving, n.Name)
 		}
 	}
@@ -62,8 +63,8 @@ func outboxListFaults(e *evidence) (found []Finding) {
 	return append(found, e.bypassedOutbox(unset)...)
 }
 
-// differingLists describes how to converge on each of the lists, because the reports do not show which is the newer
-// one.
+// differingLists returns the finding for nodes that disagree about --outbox-at. It explains how to switch to each
+// value, because the reports do not show which one is intended.
 func (e *evidence) differingLists(users map[string][]string, serving []string) Finding {
 	const maxLists = 4
 	f := Finding{Result: Warn, Title: "The nodes disagree about --outbox-at", Command: "parley doctor"}
@@ -101,7 +102,8 @@ func (e *evidence) differingLists(users map[string][]string, serving []string) F
 	return f
 }
 
-// listsBlockOutbox reports whether no server has a vote yet, and some still have to be restarted with the list.
+// listsBlockOutbox reports whether the outbox cannot start because no server is a voter yet and some servers lack the
+// right --outbox-at.
 func (e *evidence) listsBlockOutbox() bool {
 	if best := e.bestServer(); best != nil {
 		return len(voters(best.replication())) == 0 && e.awaitsList(best)
@@ -109,7 +111,8 @@ func (e *evidence) listsBlockOutbox() bool {
 	return slices.ContainsFunc(slices.Collect(e.reporters), e.awaitsList)
 }
 
-// rejectingJobsOf returns the secured nodes whose lists omit server, and that cannot learn of it from a listed one.
+// rejectingJobsOf returns the secured nodes that reject jobs from server. Their --outbox-at omits it, and no server
+// that they do list can confirm it.
 func (e *evidence) rejectingJobsOf(server string) (nodes []string) {
 	confirms := func(listed string) bool {
 		n := e.byName[listed]

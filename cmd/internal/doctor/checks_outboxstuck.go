@@ -11,7 +11,7 @@ import (
 	"github.com/parley-mesh/parley/status"
 )
 
-// stuckTime is how long an outbox may wait before that is a finding.
+// stuckTime is how long undeliverable messages may wait before they cause a finding.
 const stuckTime = time.Minute
 
 // stuckOutboxes finds stored messages that cannot be delivered. A group without workers gets a single finding,

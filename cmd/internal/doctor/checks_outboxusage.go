@@ -9,7 +9,8 @@ import (
 	"github.com/parley-mesh/parley/internal/monitor/replication"
 )
 
-// outboxUsage returns how n deals with group jobs. For an older node, it is derived from the rest of the report.
+// outboxUsage returns how n stores and handles group jobs. Older nodes do not report this, so it is inferred from their
+// backlog and handlers.
 func (n *node) outboxUsage() replication.Usage {
 	if usage := friend.Of(n.Report).OutboxUsage(); usage != nil {
 		return *usage
@@ -39,7 +40,7 @@ func (n *node) worksFor(groups []string) bool {
 	})
 }
 
-// bypassedOutbox reports the nodes that store group jobs locally, and the nodes in unset, which lack --outbox-at.
+// bypassedOutbox finds the nodes that do not use the shared outbox. unset lists the nodes without --outbox-at.
 func (e *evidence) bypassedOutbox(unset []string) (found []Finding) {
 	var jobGroups, producers, workers, idle []string
 	list := ""
@@ -102,7 +103,8 @@ func deniedServers(e *evidence) (found []Finding) {
 				kinds = "outbox,request"
 			}
 			topic := "TOPIC"
-			if policyWord(strings.ReplaceAll(d.Topic, "*", "x"), "") != "" { // the worker's own policy or handler has the pattern
+			// Wildcards are safe to suggest here, because the pattern comes from the worker's own policy or handler.
+			if policyWord(strings.ReplaceAll(d.Topic, "*", "x"), "") != "" {
 				topic = d.Topic
 			}
 			workers[d.Server] = append(workers[d.Server], n.Name)

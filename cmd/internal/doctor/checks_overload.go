@@ -9,7 +9,8 @@ import (
 	"github.com/parley-mesh/parley/internal/limit/overload"
 )
 
-// minShedCalls prevents a single call with a short timeout from causing a finding.
+// minShedCalls is the number of calls that overload must have dropped to cause a finding. A single one may just have
+// had a short timeout.
 const minShedCalls = 3
 
 // overloadedReceiver sums the episodes that all nodes report for one node or group. Its times use this node's clock.

@@ -59,7 +59,7 @@ const (
 // latency returns the link's round-trip time, ignoring a single slow probe.
 func (l link) latency() time.Duration { return min(l.RTT, l.Median) }
 
-// highLatencyLinks notes the nodes behind high-latency links. Nodes adapt to those, but callers' timeouts do not.
+// highLatencyLinks notes the nodes behind high-latency links, where callers may need longer timeouts.
 func highLatencyLinks(e *evidence) []Finding {
 	var longest time.Duration
 	f := Finding{Result: Note}
@@ -72,7 +72,8 @@ func highLatencyLinks(e *evidence) []Finding {
 	for _, b := range e.blame(func(l link) bool { return l.latency() >= highRTT && !l.from.Leaf }) {
 		note(b.node, b.peers(), b.links())
 	}
-	for _, l := range e.links { // for leaves, blame would pick the few members that many distant leaves share
+	// Attribute a leaf's latency to the leaf. e.blame would pick the few members that many distant leaves share.
+	for _, l := range e.links {
 		if l.latency() >= highRTT && l.from.Leaf && !slices.Contains(f.Nodes, l.to.Name) {
 			note(l.from, []*node{l.to}, []link{l})
 		}

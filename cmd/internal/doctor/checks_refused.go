@@ -54,8 +54,8 @@ func (n *node) hasValidDates() bool {
 	return !n.Begun.Before(n.ValidFrom) && !n.Begun.After(n.Expires) && expiry.OfCA(n.trust().AuthorityEnd, n.Begun) != expiry.Expired
 }
 
-// nodesWithWrongClocks finds the nodes by whose clocks both their own certificates and those of others are invalid.
-// It removes their rejections from owners.
+// nodesWithWrongClocks finds the nodes whose clocks are probably wrong, because they consider both their own
+// certificate and others invalid. It removes their rejections from owners.
 func (e *evidence) nodesWithWrongClocks(owners map[string]dispute) (found []Finding) {
 	for n := range e.reporters {
 		if n.hasValidDates() {
@@ -87,7 +87,7 @@ const setClock = "timedatectl set-ntp true"
 // rejecters returns the peers that reject the certificates of reporting nodes, each with the nodes that it rejects.
 func (e *evidence) rejecters() map[string]dispute {
 	all := e.disputes(cluster.CauseOwnCertificate)
-	for _, n := range e.nodes { // the mailbox learns of a rejection sooner than gossip
+	for _, n := range e.nodes { // a failed status query shows a rejection sooner than gossip does
 		if _, ours := errors.AsType[*identity.PeerError](n.err); !ours && errors.Is(n.err, unicast.ErrIdentity) {
 			d := all[n.Name].with(e.self, "", time.Time{})
 			if !e.isAccepted() {
@@ -141,7 +141,7 @@ func (e *evidence) rejectedOwners(owners map[string]dispute) (found []Finding) {
 				f.Do = "No action is needed. To reuse the name, run this on the machine that has the CA:"
 			}
 		}
-		// No node rejects itself, so a peer that uses the rejecting node's name is also unknown.
+		// A node never rejects itself, so a rejected peer with the rejecting node's name is also an unknown node.
 		if d.isAboutForeignCertificate() && !d.listed && (n == nil || slices.Equal(d.by, []string{owner})) {
 			f.Result, f.Title = Note, "An unknown node called "+name(owner)+" is rejected by "+names(d.by)
 			f.Why = "The reason: " + text(d.reason) + ". It may belong to another cluster, which used to have a member at that address. " +
@@ -152,7 +152,8 @@ func (e *evidence) rejectedOwners(owners map[string]dispute) (found []Finding) {
 			f.Why = "The reason: " + text(d.reason) + ". The command failed, and this note clears after a few minutes."
 			f.Do, f.Command = "If the command was yours, repeat it with this cluster's CA.", ""
 		}
-		if f.Result == Fail || d.listed || n == nil { // a new machine with that name may have a separate fault
+		// After a mere note, keep checking a member with that name. It may be a new machine with a separate fault.
+		if f.Result == Fail || d.listed || n == nil {
 			e.explain(owner)
 		}
 		found = append(found, f)

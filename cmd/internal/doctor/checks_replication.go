@@ -102,7 +102,7 @@ func missingLeader(e *evidence) []Finding {
 	return []Finding{f}
 }
 
-// absentServers returns a substitute status if all listed servers are down, and nil if any may be running.
+// absentServers returns a status that marks every --outbox-at server as missing, or nil if any of them is alive.
 func (e *evidence) absentServers() *replication.Status {
 	var listed []string
 	for list := range e.outboxUsers() {

@@ -8,7 +8,7 @@ import (
 	"github.com/parley-mesh/parley/internal/monitor/replication"
 )
 
-// outboxAt returns the host or the sorted servers of the shared outbox that n uses, or "". n must have a report.
+// outboxAt returns n's normalized --outbox-at, or "". n must have a report.
 func (n *node) outboxAt() string {
 	return replication.Normalize(friend.Of(n.Report).Backlog().OutboxAt)
 }
@@ -55,7 +55,7 @@ func sharedOutboxFaults(e *evidence) (found []Finding) {
 	if len(serving) > 1 {
 		found = append(found, separateOutboxes(serving))
 	}
-	unset := slices.DeleteFunc(users[""], func(n string) bool { return users[n] != nil }) // a host has its own finding
+	unset := slices.DeleteFunc(users[""], func(n string) bool { return users[n] != nil }) // a misconfigured host was reported above
 	return append(found, e.bypassedOutbox(unset)...)
 }
 

@@ -136,7 +136,6 @@ func crashingHandlers(e *evidence) (found []Finding) {
 	return found
 }
 
-// crashesOn reports whether a handler of n for topic keeps crashing.
 func (n *node) crashesOn(topic string) bool {
 	return slices.ContainsFunc(n.Handlers, func(h status.Handler) bool {
 		return h.Trouble == status.Crashing && !h.Subscribes && slices.ContainsFunc(h.Topics, func(p string) bool { return pattern.Match(p, topic) })
@@ -294,7 +293,8 @@ func fullDisks(e *evidence) (found []Finding) {
 	return found
 }
 
-// withoutErrors returns a copy of r without the errors of handlers and reloads, which may quote bodies and files.
+// withoutErrors returns a copy of r without the errors of handlers and reloads, which may quote message bodies or
+// configuration files.
 func withoutErrors(r *status.Report) *status.Report {
 	bare := *r
 	bare.Reload.Error, bare.Handlers = "", slices.Clone(r.Handlers)
