@@ -43,7 +43,8 @@ func (r *Reporter) reportActivity(handlers []Handler) *backlog.Activity {
 		}
 		for _, group := range h.Groups {
 			if _, isListed := loads[group]; !isListed {
-				loads[group] = backlog.Load{} // a crashing handler leaves its groups, but must still be reported as their worker
+				// A crashing handler leaves its groups, but this node must still be reported as one of their workers.
+				loads[group] = backlog.Load{}
 			}
 		}
 	}
@@ -82,7 +83,7 @@ func applyHandlers(load *backlog.Load, handlers []Handler) {
 		if h.Trouble == failing.Frozen {
 			inService = 0
 		}
-		if !h.Down { // the slots of a handler that is down are not included in load.Slots
+		if !h.Down { // load.Slots already excludes a handler that is down
 			outOfService += max(h.Slots-max(inService, h.Running), 0)
 		}
 		failsOtherWork := (h.Trouble == Failing || h.Trouble == Retrying) && load.Failed == 0

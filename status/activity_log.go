@@ -19,7 +19,7 @@ type activityLog struct {
 	sampledAt time.Time
 	history   map[string][]uint64 // see backlog.Activity.History
 
-	// progress keeps a group after the node has left it, because the Messenger keeps the group's counters too.
+	// progress is by group. Entries remain after the node leaves a group, as the Messenger's counters do.
 	progress map[string]*progress
 }
 
@@ -69,8 +69,8 @@ func (l *activityLog) recordBacklogLocked(groups []backlog.Group) {
 	maps.DeleteFunc(l.history, func(_ string, history []uint64) bool { return slices.Max(history) == 0 })
 }
 
-// progressLocked returns the progress of a group. If the latest sample did not include the group, the node has
-// entered it since then, so its progress starts at that sample.
+// progressLocked returns the progress of a group. If the node has joined the group since the latest sample, the
+// progress restarts at that sample.
 func (l *activityLog) progressLocked(group string) *progress {
 	p := l.progress[group]
 	if p == nil {

@@ -7,8 +7,8 @@ import (
 	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 )
 
-// noPeer is a Query.Peer that matches no node. An older release ignores wireQuery.Backlog and sends its whole report,
-// and this value makes it skip the slow port checks.
+// noPeer is a Query.Peer that matches no node. Backlog queries set it so that an older release, which ignores
+// wireQuery.Backlog and sends its whole report, skips the slow port checks.
 const noPeer = "-"
 
 // reasonOfOlderNode returns w.Why, corrected for older releases, which describe a group without workers as an offline

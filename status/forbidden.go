@@ -12,13 +12,12 @@ const maxForbidden = 16
 type Forbidden struct {
 	From     string    `json:"from"`
 	Kind     string    `json:"kind"`            // the kind of message, as named in policies, such as "send"
-	Topic    string    `json:"topic,omitempty"` // empty if the requesting node is not the sender and may not use the topic
+	Topic    string    `json:"topic,omitempty"` // hidden unless the requesting node is the sender or may use the topic
 	Messages uint64    `json:"messages"`        // the number of messages rejected since First
 	First    time.Time `json:"first"`
 	Last     time.Time `json:"last"`
 }
 
-// noteForbidden records a rejection by the policy.
 func (r *Reporter) noteForbidden(from, kind, topic string) {
 	now := time.Now()
 	f := Forbidden{From: strings.Clone(from), Kind: kind, Topic: strings.Clone(topic), Messages: 1, First: now, Last: now}
@@ -34,7 +33,7 @@ func (r *Reporter) noteForbidden(from, kind, topic string) {
 	r.forbidden = appendBounded(r.forbidden, f, maxForbidden)
 }
 
-// recentForbidden returns the rejections within Recent that the current policy would still make.
+// recentForbidden returns the rejections within Recent, except for messages that the current policy allows.
 func (r *Reporter) recentForbidden() []Forbidden {
 	r.mu.Lock()
 	all := slices.Clone(r.forbidden)

@@ -17,9 +17,9 @@ type Handler struct {
 	Subscribes bool     `json:"subscribes,omitempty"`
 	Worker     bool     `json:"worker,omitempty"` // the handler is a long-lived process
 
-	// EventHandler is set for an agent's command for membership events. It is the position of that command in the
-	// configuration file, counting from 1. An agent lists such a handler only while it is Failing, and sets
-	// Running only for a run that hangs.
+	// EventHandler is nonzero for a command that an agent runs on membership events. It is the command's position in
+	// the configuration file, counting from 1. An agent lists such a handler only while it is Failing, and sets Running
+	// only if the command hangs.
 	EventHandler int `json:"event_handler,omitempty"`
 
 	// Trouble is derived by the Reporter from the fields below. An agent also reports "frozen" for a listener
@@ -70,8 +70,8 @@ const (
 	failStreak       = 5 // consecutive failures that count as trouble, however quickly they occur
 	slowStreak       = 3 // consecutive failures that count as trouble if they span streakTime
 	streakTime       = 10 * time.Second
-	notNowRetention  = 45 * time.Second // postponed messages are retried within seconds while the cause persists
-	runningRetention = 90 * time.Second // a long job that started after the failure may be succeeding
+	notNowRetention  = 45 * time.Second // short, because postponed messages are retried within seconds
+	runningRetention = 90 * time.Second // applies while a job is running, because that job may be succeeding
 )
 
 // trouble derives the Trouble of h from its statistics. A failure streak also expires when no further messages
@@ -153,9 +153,9 @@ const (
 	maxScope    = 4 // limit on the topics, and on the groups, listed for one handler
 )
 
-// forReport returns h truncated to the limits of a report. hidden reports whether the requesting node may not use a
-// topic. An error is included only if it explains a Trouble and no topic of h is hidden, because it may quote a
-// message on any of them.
+// forReport returns h truncated to the limits of a report. hidden reports whether a topic is forbidden to the
+// requesting node. An error is included only if it explains a Trouble. It is omitted if any topic of h is hidden,
+// because it may quote a message on that topic.
 func (h Handler) forReport(hidden func(topic string) bool) Handler {
 	visible := slices.DeleteFunc(slices.Clone(h.Topics), hidden)
 	quotable := len(visible) == len(h.Topics)

@@ -21,13 +21,13 @@ const (
 	maxAlive  = 16 // live members that one member checks
 	maxFailed = 8  // failed members that one node checks, and failed leaves that it lists
 
-	// leafSample is how many live members a leaf checks in addition to its homes. No node checks leaves: they have no
-	// open port, and their reply to the status query shows that they are reachable.
+	// leafSample is how many live members, and how many failed ones, a leaf checks in addition to its homes. No node
+	// checks leaves: they have no open port, and their reply to the status query shows that they are reachable.
 	leafSample = 2
 
 	maxProbing = 4 // concurrent on-demand probes, so that queries cannot cause a packet flood
 
-	portTimeout = 2 * time.Second // allows for one lost SYN; two round trips are added
+	portTimeout = 2 * time.Second // allows for one lost SYN; checkLink adds two round trips
 )
 
 // checkNetwork adds the results of recent connectivity checks to a report, and runs any that are due.
@@ -175,8 +175,8 @@ func (l *Link) setRoundTrip(t cluster.RoundTrip) {
 	l.RTT, l.Median, l.Samples = t.Last, t.Median, t.Samples
 }
 
-// choose returns up to limit other members in the given state, evenly spaced from self around the ring of names.
-// Every live member is therefore checked by equally many nodes, from all parts of the list.
+// choose returns up to limit other members in the given state. It picks them evenly spaced around the sorted names,
+// starting at self, so that every live member is checked by equally many nodes.
 func choose(sorted []cluster.Member, self string, state cluster.Status, limit int) []cluster.Member {
 	at, _ := slices.BinarySearchFunc(sorted, self, func(m cluster.Member, name string) int { return strings.Compare(m.Name, name) })
 	ring := slices.DeleteFunc(slices.Concat(sorted[at:], sorted[:at]), func(m cluster.Member) bool { return m.Name == self || m.Status != state })
