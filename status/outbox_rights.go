@@ -11,8 +11,7 @@ import (
 )
 
 // This file finds the jobs that a worker's policy accepts from one server of a replicated outbox, but would reject
-// after a failover. It only reports differences between the servers, because a topic that no server may use may be
-// meant only for requests.
+// after a failover. A topic that is denied to all servers is not reported, because it may be meant only for requests.
 
 // jobTopics returns the topic patterns that a node handles for its groups, or "*" for an embedded node, which does
 // not report them.
@@ -32,7 +31,7 @@ func (r *Reporter) serverDenials(handled []string) (denials []replication.Denial
 	node := r.parts.Cluster
 	servers := slices.DeleteFunc(replication.Servers(friend.Of(r).OutboxAt()), func(name string) bool {
 		m, _ := node.Member(name)
-		return m.Status != cluster.Alive // the server's certificate tags are unknown
+		return m.Status != cluster.Alive // without a live record, its certificate tags are unknown
 	})
 	if node.Identity() == nil || len(servers) < 2 {
 		return nil
@@ -40,8 +39,8 @@ func (r *Reporter) serverDenials(handled []string) (denials []replication.Denial
 	policy := friend.Of(node.Identity())
 	granted := map[string][]string{"outbox": policy.PolicyTopics("outbox"), "request": policy.PolicyTopics("request")}
 	allows := func(server, kind, topic string) bool {
-		// A worker that is also a server needs no rule for deliveries to itself, so it runs any job that an origin
-		// may store.
+		// A server needs no rule to deliver jobs to itself, so treat it as allowed for any topic that some specific
+		// rule grants.
 		isOwn := server == node.Name() && slices.ContainsFunc(granted[kind], func(p string) bool { return p != "*" && pattern.Match(p, topic) })
 		return isOwn || node.AllowsMember(server, kind, topic)
 	}

@@ -16,7 +16,7 @@ import (
 const (
 	serverQueryTime = 3 * time.Second
 	confirmedFor    = 30 * time.Second // how long a server stays trusted without another query
-	unconfirmedFor  = time.Second      // limits the queries that other nodes can cause
+	unconfirmedFor  = time.Second      // how long a negative answer is cached; limits the queries that other nodes can cause
 )
 
 // serverCache caches what the configured outbox servers last reported about their peers.
@@ -41,8 +41,8 @@ func (c *serverCache) lookUp(node string) (isServer, isKnown bool) {
 	return false, time.Since(answer.time) < unconfirmedFor
 }
 
-// isOutboxServer reports whether any server in this node's list regards node as one of the outbox's servers. The
-// lists differ while servers are being replaced. This grants no additional trust, because a server's peers can
+// isOutboxServer reports whether any of this node's configured outbox servers lists node as a server. That matters
+// while servers are being replaced, when the lists differ. It grants no additional trust, because a server's peers can
 // already alter all of its jobs.
 func (r *Reporter) isOutboxServer(node string) bool {
 	if isServer, isKnown := r.servers.lookUp(node); isKnown {

@@ -21,7 +21,7 @@ const (
 
 // Query controls which connectivity checks a report includes.
 type Query struct {
-	// Fresh requests port checks that are at most one second old, instead of ten.
+	// Fresh requests port checks that are at most one second old. The default is ten seconds.
 	Fresh bool `json:"fresh,omitempty"`
 
 	// DialBack makes the node ask up to two members to connect back to it, which takes four seconds if they
@@ -131,9 +131,9 @@ func (r *Reporter) answer(ctx context.Context, from string, body []byte) ([]byte
 	return encodeWithin(limit, report)
 }
 
-// encodeWithin encodes the report, shortening it until it fits in limit. It first drops the activity, which no
-// diagnosis depends on. It then drops groups or handlers from the end of the longer list, where the least important
-// ones are. If that is not enough, it omits the membership.
+// encodeWithin encodes the report, shortening it until it fits in limit bytes. It first drops the activity, which no
+// diagnosis depends on. It then halves the longer of the group and handler lists, which are sorted by importance. If
+// that is not enough, it omits the membership.
 func encodeWithin(limit int, report *Report) ([]byte, error) {
 	extra := friend.Of(report)
 	jobs := &extra.backlog

@@ -94,7 +94,7 @@ func (r *Reporter) recentDialBack(ctx context.Context, fresh bool, links []Link)
 }
 
 // checkDialBack asks two members to dial this node, since a single one may be blocked itself or be on this node's
-// network. A member counts as reachable if either dial succeeds, and a leaf only if neither fails.
+// network. If this node is a member, one success makes it reachable. If it is a leaf, one failure makes it unreachable.
 func (r *Reporter) checkDialBack(links []Link) *DialBack {
 	own := r.reach()
 	if own.Forced {
@@ -127,7 +127,7 @@ func (r *Reporter) checkDialBack(links []Link) *DialBack {
 }
 
 // dialBackBy asks one member to dial this node, and returns nil if the request fails. If the advertised address does
-// not respond, the member also tries the bound port at the source address that it has seen.
+// not respond, the member also tries this node's observed source IP with the bound port.
 func (r *Reporter) dialBackBy(member string, own *Reach) *DialBack {
 	back, err := r.askToDial(member, netip.AddrPort{})
 	if err != nil {

@@ -24,10 +24,10 @@ type Report struct {
 	Limits     []Limit     `json:"limits,omitempty"`     // all resource limits
 	Links      []Link      `json:"links,omitempty"`      // connectivity to all members, or to a sample in a large cluster
 	Seeds      []Seed      `json:"seeds,omitempty"`      // the dead seeds; see [cluster.SeedStatus.Dead]
-	Rejections []Rejection `json:"rejections,omitempty"` // peers that failed authentication within the period Recent
-	Unheard    []Unheard   `json:"unheard,omitempty"`    // topics whose messages had no listener within the period Recent
+	Rejections []Rejection `json:"rejections,omitempty"` // peers that recently failed authentication; see Recent
+	Unheard    []Unheard   `json:"unheard,omitempty"`    // topics whose messages recently had no listener
 	Waiting    []Waiting   `json:"waiting,omitempty"`    // the longest queues of the outbox, and others that are stuck
-	Forbidden  []Forbidden `json:"forbidden,omitempty"`  // messages that the policy rejected within the period Recent
+	Forbidden  []Forbidden `json:"forbidden,omitempty"`  // messages that the policy recently rejected
 
 	// Earlier releases do not report the fields in this group.
 	Handlers     []Handler `json:"handlers,omitempty"`      // most severe Trouble first
@@ -99,9 +99,9 @@ func (p Port) Closed() bool { return p == Refused || p == Silent }
 
 // Link describes the reporting node's connectivity to one member.
 //
-// For a failed member, only Gossip is checked, and for a leaf, nothing is checked. UDP is not checked by a
-// leaf, or behind a load balancer or tunnel. Rep and Pull are checked only for members that run an earlier
-// release, because current releases receive all traffic on the gossip port.
+// For a failed member, only Gossip is checked, and for a leaf, nothing is checked. UDP is not checked if the reporting
+// node is a leaf, or if the member is behind a load balancer or tunnel. Rep and Pull are checked only for members that
+// run an earlier release, because current releases receive all traffic on the gossip port.
 type Link struct {
 	Peer     string    `json:"peer"`            // the member's name
 	Addr     string    `json:"addr"`            // its gossip address
@@ -176,7 +176,6 @@ const (
 	maxList   = 64        // entries of each list in a report
 )
 
-// parseReport decodes a peer's report.
 func parseReport(b []byte) (*Report, error) {
 	if len(b) > maxReport {
 		return nil, fmt.Errorf("the report is %d bytes, the limit is %d", len(b), maxReport)
