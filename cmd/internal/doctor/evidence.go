@@ -23,10 +23,10 @@ type evidence struct {
 
 	// The state of the examining node.
 	selfIsLeaf   bool
-	selfIsCutOff bool // it is a leaf without a home, so it cannot look up other nodes
+	selfIsCutOff bool // this node is a leaf without a home, so it cannot look up other nodes
 	whyHomeless  error
 	invited      invitations
-	groups       map[string][]string // the live nodes of each joined group, according to gossip
+	groups       map[string][]string // the live members of each group, excluding tag groups, according to gossip
 	failed       lostNodes
 	forgotten    map[string]bool // members that other nodes report as missing, but that the operator has removed here
 
@@ -35,10 +35,10 @@ type evidence struct {
 	byAddr map[string][]*node // by gossip address, and by its host
 	links  []link
 
-	// explained marks the nodes for whose unresponsiveness a check has found the cause. Later checks omit the
-	// symptoms, so that one fault produces one finding.
+	// explained marks the nodes whose problem a check has already diagnosed. Later checks skip them, so that one fault
+	// produces one finding.
 	explained map[string]bool
-	missingAt map[string]bool // the addresses of the members that were reported as missing
+	missingAt map[string]bool // addresses that missingMembers has already reported
 }
 
 // A node is a member together with its report, which may be nil.
@@ -56,7 +56,7 @@ type node struct {
 	hasExpired      bool
 }
 
-// A link is one node's report about its connectivity to the current instance of another.
+// A link is the result of one node's connectivity check of another node. Checks of an earlier instance are ignored.
 type link struct {
 	from, to *node
 	*status.Link
@@ -104,7 +104,7 @@ func (e *evidence) index() {
 		for i := range from.Links {
 			l := &from.Links[i]
 			to := e.byName[l.Peer]
-			if to == nil && observer && !l.Failed.IsZero() { // a temporary node has not seen the failure itself
+			if to == nil && observer && !l.Failed.IsZero() { // a temporary node joined too late to see the failure, so add the member
 				to = &node{Member: cluster.Member{Name: l.Peer, Addr: l.Addr, Instance: l.Instance, Leaf: l.Leaf, Status: cluster.Failed, Since: e.local(from, l.Failed)}}
 				e.byName[to.Name], e.nodes = to, append(e.nodes, to)
 			}
@@ -121,7 +121,7 @@ func (e *evidence) index() {
 }
 
 func (e *evidence) peerOf(r status.Rejection) string {
-	// A host without a port does not identify a live member, because the peer may be another process on that host.
+	// If r has no port, do not attribute it to a live member. The peer may be another process on that host.
 	if at := e.byAddr[r.Addr]; r.Name == "" && len(at) == 1 && (at[0].Addr == r.Addr || !at[0].alive()) {
 		return at[0].Name
 	}

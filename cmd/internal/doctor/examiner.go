@@ -39,27 +39,27 @@ const (
 	askTimeout = 7 * time.Second // covers a dial that times out, a relay, and the peer's check of unresponsive ports
 	maxAsking  = 64              // limit on concurrent queries
 
-	// A query's timeout is askTimeout plus askTrips times the longest round trip, which allows for its connection and
-	// the peer's checks. maxAskTime limits the sum.
+	// A query's timeout is askTimeout + askTrips*RTT, up to maxAskTime. RTT is the longest round-trip time that this
+	// node has measured.
 	askTrips   = 10
 	maxAskTime = 25 * time.Second
 
-	// unknownRTTTime is added if the round-trip time is unknown: for a leaf, or if this node has measured none.
+	// unknownRTTTime is added to a query's timeout if the peer is a leaf or this node has measured no round trips.
 	unknownRTTTime = 8 * time.Second
 
 	// callBackTime is the timeout for checking the route to a leaf whose query has failed.
 	callBackTime = 2 * time.Second
 
-	// maxDialBacks is the number of leaves up to which each is asked to test whether members can dial it. That takes
-	// seconds per leaf and keeps members busy.
+	// maxDialBacks is the most leaves that a cluster can have for all of them to test whether members can dial them.
+	// The test takes seconds per leaf and keeps members busy.
 	maxDialBacks = 32
 
-	// maxSpliced is how many other leaves a leaf queries. Each uses one of the few connections that its homes relay
-	// for it.
+	// maxSpliced is how many other leaves a leaf queries. It is low because each query uses a relayed connection, and
+	// homes relay only a few per leaf.
 	maxSpliced = 32
 
-	// listedLeaves is how many leaves a View lists, and how many a member always queries. A live view queries no
-	// others.
+	// listedLeaves limits the leaves that a View lists. A member queries that many, and more only if time allows and
+	// the view is not live.
 	listedLeaves = 256
 
 	// Live views query liveBatch nodes per liveInterval, however many viewers there are.
@@ -69,8 +69,8 @@ const (
 	liveGap      = 30 * time.Second // after this time without a live view, cached reports are outdated
 )
 
-// Examiner collects the status reports of a cluster through one node, and turns them into a [View]. It sends requests
-// only during calls to Examine, which may be concurrent.
+// Examiner collects the status reports of a cluster through one node, and turns them into a [View]. It queries nodes
+// only on demand, and is safe for concurrent use.
 type Examiner struct {
 	node    *parley.Node
 	cluster string
@@ -134,7 +134,6 @@ func (x *Examiner) Examine(ctx context.Context, q Query) View {
 	return v
 }
 
-// collect returns the members with their reports.
 func (x *Examiner) collect(ctx context.Context, q Query) *evidence {
 	if q.Live {
 		var cancel context.CancelFunc

@@ -22,8 +22,8 @@ type query struct {
 	status.Query
 	node       cluster.Member
 	entry      *entry
-	waitLonger bool // see ask
-	optional   bool // it is skipped if time runs short
+	waitLonger bool // allow time for a dial-back on a high-latency link
+	optional   bool // skip the query if time runs short
 }
 
 // renew starts the queries that are due, and returns channels that are closed as they finish.
@@ -50,10 +50,12 @@ func (x *Examiner) renew(ctx context.Context, q Query) (waits []chan struct{}) {
 	for i, m := range slices.Concat(required, optional) {
 		e := x.entries[m.Name]
 		if errors.Is(e.err, status.ErrUnsupported) {
-			e.ended = time.Now() // the instance would only count and log another rejection
+			// Do not ask again, because the node would only log another rejection.
+			e.ended = time.Now()
 			continue
 		}
-		// One node may hold the whole cluster's jobs, so it is exempt from the batch limit.
+		// Exempt this node and the host of the shared outbox from the batch limit. That host may hold the whole
+		// cluster's jobs.
 		hasPriority := m.Name == x.node.Name() || e.hasSharedJobs()
 		if q.Live && (e.done != nil || len(waits) >= liveBatch && !hasPriority) {
 			continue
@@ -88,8 +90,8 @@ func (x *Examiner) leafLimit() int {
 	return listedLeaves
 }
 
-// chooseLocked returns the nodes that must be queried, least recently queried first, and the leaves of a large fleet
-// that are queried if time allows. It marks the others as skipped. x.mu is held.
+// chooseLocked selects the nodes to query, and marks the rest as skipped. required is sorted with the least recently
+// queried first. optional holds further leaves, to query if time allows. x.mu is held.
 func (x *Examiner) chooseLocked(members []cluster.Member, q Query) (required, optional []cluster.Member) {
 	var leaves []cluster.Member
 	for _, m := range members {
@@ -100,7 +102,7 @@ func (x *Examiner) chooseLocked(members []cluster.Member, q Query) (required, op
 		}
 	}
 	limit, selfIsLeaf := x.leafLimit(), x.node.Cluster.Reach().Leaf
-	if len(leaves) > limit && !q.Live { // so that the next run covers others
+	if len(leaves) > limit && !q.Live { // shuffle, so that repeated runs cover different leaves
 		rand.Shuffle(len(leaves), func(i, j int) { leaves[i], leaves[j] = leaves[j], leaves[i] })
 	}
 	if len(leaves) > limit && q.Live {
@@ -120,8 +122,8 @@ func (x *Examiner) chooseLocked(members []cluster.Member, q Query) (required, op
 	return required, nil
 }
 
-// interleaveGroups orders leaves so that any prefix has about equally many of each group, and of the leaves that are
-// in no group. The order is the same each time, so that a live view keeps asking the same leaves.
+// interleaveGroups orders leaves round-robin by group, so that a truncated list covers all groups. Leaves without a
+// group count as one group. The order is deterministic, so that a live view keeps asking the same leaves.
 func interleaveGroups(leaves []cluster.Member, groups map[string][]string) {
 	groupOf := make(map[string]string) // a leaf in several groups counts for the smallest
 	for group, members := range sorted(groups) {
@@ -180,8 +182,8 @@ func (x *Examiner) finish(e *entry, r result) {
 	e.result, e.ended, e.done = r, time.Now(), nil
 }
 
-// discardLater schedules freeing the reports for when no view can use them, because those of a large fleet take a lot
-// of memory.
+// discardLater marks a call of collect as finished, and schedules freeing the cached reports once they are outdated. A
+// large cluster's reports take a lot of memory.
 func (x *Examiner) discardLater() {
 	x.mu.Lock()
 	defer x.mu.Unlock()
@@ -201,7 +203,6 @@ func (x *Examiner) discardLater() {
 	})
 }
 
-// ask makes one query. With waitLonger, it leaves time for a dial-back on a high-latency link.
 func (x *Examiner) ask(name string, q status.Query, waitLonger bool) result {
 	if waitLonger {
 		return x.askWithin(maxAskTime, name, q)

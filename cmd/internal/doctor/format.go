@@ -24,7 +24,7 @@ func words(s string) string { return strings.ReplaceAll(text(s), "_", " ") }
 // Plain removes the backquotes that mark names in a sentence.
 func Plain(sentence string) string { return strings.ReplaceAll(sentence, "`", "") }
 
-// names lists up to four distinct names, or three and the number of the others.
+// names formats a list of names without duplicates. If there are more than four, it shows three and counts the rest.
 func names(all []string) string {
 	all = distinct(all)
 	for i, s := range all {
@@ -55,8 +55,8 @@ func subject(all []string, singular, plural string) string {
 
 func distinct(all []string) []string { return slices.Compact(slices.Sorted(slices.Values(all))) }
 
-// command formats a command line. An argument that a shell or a program could read as more than a plain word becomes
-// the placeholder VALUE.
+// command formats a command line that is safe to paste. It replaces any argument that is not a plain word with the
+// placeholder VALUE.
 func command(format string, args ...string) string {
 	safe := make([]any, len(args))
 	for i, arg := range args {

@@ -13,12 +13,12 @@ import (
 type obstacle struct {
 	kind    string // completes "NODE is a leaf" and "NODE cannot be dialed"
 	why     string
-	do      string // begins in lower case
+	do      string // the remedy; starts in lower case, to continue a sentence
 	command string
 }
 
-// obstacleOf compares the address that a node listens on, the one it advertises, and the one that a member saw it
-// connect from. n.Reach must not be nil.
+// obstacleOf determines why n cannot be dialed. It compares n's bound address, its advertised address, and the source
+// address that a member saw. n.Reach must not be nil.
 func obstacleOf(n *node) obstacle {
 	r, back := n.Reach, n.Reach.DialBack
 	switch {
@@ -109,8 +109,7 @@ func wrongAddress(r *status.Reach) obstacle {
 	return o
 }
 
-// behindNAT diagnoses a node whose connections come from a router. Only the operator knows the number of a forwarded
-// port.
+// behindNAT diagnoses a node whose connections come from a NAT router.
 func behindNAT(r *status.Reach) obstacle {
 	router := r.DialBack.SeenAs
 	o := obstacle{

@@ -9,8 +9,8 @@ import (
 	"github.com/parley-mesh/parley/status"
 )
 
-// This file parses text from the status reports of other nodes, which carry errors and warnings as strings.
-// Package wiretext pins the phrases.
+// This file parses text from the status reports of other nodes, which carry errors and warnings as strings. Package
+// wiretext defines the phrases.
 
 func (d dispute) isRevocation() bool { return strings.Contains(d.reason, wiretext.Revoked) }
 

@@ -37,11 +37,12 @@ func (l link) state() string {
 
 func (e *evidence) reach() *Reach {
 	broken, troubled := make(map[*node][]string), false
-	links := slices.DeleteFunc(slices.Clone(e.links), func(l link) bool { return l.to.Leaf }) // a link to a leaf shows only that it is absent
+	// Omit links to leaves, which show only whether the leaf is absent.
+	links := slices.DeleteFunc(slices.Clone(e.links), func(l link) bool { return l.to.Leaf })
 	for _, l := range links {
 		state := l.state()
 		troubled = troubled || state != "direct" && !l.throughIngress()
-		if state != "direct" && l.to.alive() { // failed nodes form one group, whichever nodes checked them
+		if state != "direct" && l.to.alive() { // skip links to failed nodes, so that those form a single group
 			broken[l.from] = append(broken[l.from], state+">"+l.to.Name)
 			broken[l.to] = append(broken[l.to], state+"<"+l.from.Name)
 		}

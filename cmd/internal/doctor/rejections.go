@@ -15,7 +15,7 @@ type dispute struct {
 	by     []string
 	reason string
 	since  time.Time
-	listed bool // it concerns the member with that name, not just a dialer that claimed the name
+	listed bool // the rejected peer is a listed member, not just a dialer that claimed its name
 }
 
 func (d dispute) with(node, reason string, since time.Time) dispute {
@@ -53,7 +53,7 @@ func (e *evidence) isResolved(n *node, r status.Rejection) bool {
 	case r.Cause == cluster.CauseOwnCertificate && r.Reason != "":
 		return peer != nil && e.areConnected(n, peer) // otherwise n will withdraw it automatically
 	case peer != nil:
-	case self == nil || !self.self: // a temporary node has no history
+	case self == nil || !self.self: // a temporary node does not know who has joined since
 		return false
 	case r.Name != "":
 		return isOfMember(r) // n still lists a member that this node has forgotten
@@ -83,8 +83,8 @@ func (e *evidence) areConnected(a, b *node) bool {
 	return sees(a, b) && sees(b, a)
 }
 
-// isEcho reports whether r is a duplicate: it only says that some host aborted a handshake with n, and either side
-// reports the same dispute with a name and a reason.
+// isEcho reports whether r is a less detailed duplicate of another rejection. That is the case if r only says that a
+// host aborted a handshake with n, and either side also reports a name and a reason.
 func (e *evidence) isEcho(n *node, r status.Rejection) bool {
 	if r.Cause != cluster.CauseOwnCertificate || r.Reason != "" {
 		return false
@@ -101,8 +101,8 @@ func (e *evidence) isEcho(n *node, r status.Rejection) bool {
 	return false
 }
 
-// explain marks a rejected peer as explained. If the peer is this node, the nodes that it lists as down are explained
-// too.
+// explain marks a rejected peer as explained. If the peer is the examining node, it also marks all nodes that are not
+// alive.
 func (e *evidence) explain(peer string) {
 	e.explained[peer] = true
 	if peer == e.self {
