@@ -51,7 +51,7 @@ func (e *evidence) isResolved(n *node, r status.Rejection) bool {
 	case r.Ended:
 		return true
 	case r.Cause == cluster.CauseOwnCertificate && r.Reason != "":
-		return peer != nil && e.areConnected(n, peer) // otherwise n will withdraw it automatically
+		return peer != nil && e.areConnected(n, peer) // if not connected, wait until n itself sets Ended
 	case peer != nil:
 	case self == nil || !self.self: // a temporary node does not know who has joined since
 		return false

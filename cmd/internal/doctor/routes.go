@@ -8,24 +8,21 @@ import (
 	"github.com/parley-mesh/parley/status"
 )
 
-// This file derives from a link the route that its messages take.
-
-// direct reports whether the member has responded without a relay.
+// direct reports whether l.to has responded without a relay.
 func (l link) direct() bool { return l.Gossip == status.Open && l.Error == "" }
 
-// works reports whether the member has responded, directly or through a relay.
+// works reports whether l.to has responded, directly or through a relay.
 func (l link) works() bool { return l.direct() || l.Via != "" }
 
-// isInUse reports whether the link carries traffic, whatever the check has found: the status query, or a leaf's
-// heartbeats.
+// isInUse reports whether the link is known to carry traffic, even if its check failed. The evidence is an answered
+// status query, or a leaf's connection to its home.
 func (l link) isInUse() bool {
 	return l.from.self && l.to.Report != nil || l.from.reportsLeaf() && slices.Contains(l.from.Reach.Homes, l.to.Name)
 }
 
-// dialed returns the address that was checked.
 func (l link) dialed() string { return cmp.Or(l.At, l.to.Addr) }
 
-// source returns the best known source host of the link's connections, as seen by the member.
+// source returns the best guess of the host that l.to sees the link's connections come from.
 func (l link) source() string {
 	if r := l.from.Reach; r != nil && r.DialBack != nil && r.DialBack.SeenAs.IsValid() && (r.Leaf || !isPrivate(l.dialed())) {
 		return r.DialBack.SeenAs.String()
@@ -58,7 +55,6 @@ func (n *node) dialedAt() string {
 	return n.Addr
 }
 
-// isPrivate reports whether an ip:port is a private or loopback address.
 func isPrivate(addr string) bool {
 	ip, _ := netip.ParseAddr(hostOf(addr))
 	return ip.IsPrivate() || ip.IsLoopback()

@@ -35,16 +35,17 @@ type View struct {
 	Members  []Member  `json:"members"`
 	Reach    *Reach    `json:"reach"` // nil if every node reaches every other
 
-	// Unlisted counts the leaves of a large fleet that Members omits, by Member.State. The findings cover them.
+	// Unlisted counts the leaves that Members omits in a large cluster, by Member.State. The findings still cover them.
 	Unlisted map[cluster.Status]int `json:"unlisted,omitempty"`
 
 	Backlog backlog.Summary `json:"backlog,omitzero"` // the stored jobs of all groups
-	Work    Work            `json:"work,omitzero"`    // with Query.Work
+	Work    Work            `json:"work,omitzero"`    // set only with Query.Work
 
-	// Replication is the state of the replicated outbox, preferably from its leader. With Query.Report, it is from that node.
+	// Replication is the state of the replicated outbox, preferably as its leader reports it. With Query.Report, it
+	// comes from Query.Node.
 	Replication *replication.Status `json:"replication,omitempty"`
 
-	// These fields describe Node itself.
+	// These fields describe the examining node itself.
 	Flows       []status.Flow    `json:"flows"`
 	Waiting     []status.Waiting `json:"waiting"`
 	DeadLetters uint64           `json:"dead_letters,omitempty"`
@@ -71,9 +72,9 @@ type Member struct {
 
 	RTT    float64 `json:"rtt_ms,omitempty"`
 	Median float64 `json:"rtt_median_ms,omitempty"`
-	Via    string  `json:"via,omitempty"` // the relay that reaches it
+	Via    string  `json:"via,omitempty"` // the relay through which the node was reached
 
-	// From its report.
+	// These fields come from the node's report.
 	Version string        `json:"version,omitempty"`
 	Rates   *status.Rates `json:"rates,omitempty"`
 	Waiting uint64        `json:"waiting,omitempty"` // messages in its outbox
@@ -90,7 +91,7 @@ func (m Member) State() cluster.Status {
 	return m.Status
 }
 
-// Event is a line of the history.
+// Event is an entry in the examining node's recent history.
 type Event struct {
 	Time time.Time `json:"time"`
 	Text string    `json:"text"`
@@ -179,8 +180,8 @@ func (e *evidence) whySkipped(q Query) string {
 	return "increase --timeout to query all leaves"
 }
 
-// shorten limits the other leaves to listedLeaves, and counts the rest. It keeps those with a finding first, then those
-// that have reported, and then those that are away. The order of members does not change.
+// shorten keeps at most listedLeaves leaves, plus this node and focus, and counts the omitted ones. It prefers leaves
+// with a finding, then those that have reported, and then those that are away. The order of members does not change.
 func shorten(members []Member, focus string) (listed []Member, unlisted map[cluster.Status]int) {
 	rank := func(m Member) int {
 		return slices.Index([]bool{m.Finding != "", m.Rates != nil, m.Away, true}, true)

@@ -38,7 +38,7 @@ type Group struct {
 	Shed     uint64       `json:"shed,omitempty"`      // calls that were shed during the current overload
 
 	Size     int      `json:"size"`              // the number of workers
-	Reported int      `json:"reported"`          // the number of workers that the following sums cover
+	Reported int      `json:"reported"`          // the number of workers included in Busy, Free, Slots and Rate
 	Workers  []Worker `json:"workers,omitempty"` // workers with a problem first; truncated for a large group
 
 	Busy      int     `json:"busy"`
@@ -50,7 +50,7 @@ type Group struct {
 	runningAtWorkers int // messages of this group at the workers that have reported
 	isolatedAt       []string
 	isRejected       bool // see backlog.Group.Rejected
-	outboxHasWorker  bool // an outbox knows a worker, which the examining node may not
+	outboxHasWorker  bool // an outbox knows of a worker, even if the examining node does not
 	absence          workerAbsence
 }
 
@@ -77,7 +77,7 @@ const (
 	listedQueues = 100
 	listedStores = 8
 
-	// All groups together list about listedWorkers workers.
+	// listedWorkers is divided among all groups. Each group's share is clamped to the two limits below.
 	listedWorkers   = 2000
 	minGroupWorkers = 5
 	maxGroupWorkers = 100
@@ -217,7 +217,7 @@ func (n *node) activity() backlog.Activity {
 	return *friend.Of(n.Report).Activity()
 }
 
-// queues sums the stored messages for single nodes over all outboxes.
+// queues sums the stored messages of all outboxes by receiving node. It omits messages for groups.
 func (e *evidence) queues() []Queue {
 	byNode := make(map[string]Queue)
 	for n := range e.reporters {
@@ -243,7 +243,7 @@ func (e *evidence) nodeDeadLetters() (sum uint64) {
 	for n := range e.reporters {
 		jobs := friend.Of(n.Report).Backlog()
 		if jobs.Incomplete != "" {
-			continue // its dead letters cannot be attributed
+			continue // without its group counts, dead letters for groups cannot be subtracted
 		}
 		dead := n.DeadLetters
 		for _, g := range jobs.Groups {

@@ -62,7 +62,7 @@ func (a workerAbsence) state() WorkState {
 	return noWorkers
 }
 
-// isCertain reports whether the examining node has a complete view, in which the group is empty.
+// isCertain reports whether the group is known to be empty, because the examining node's view is complete.
 func (a workerAbsence) isCertain() bool { return a.state() == noWorkers && len(a.failedMembers) == 0 }
 
 func (a workerAbsence) title() string {

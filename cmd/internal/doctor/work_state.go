@@ -27,7 +27,7 @@ const (
 	deferring     WorkState = "deferring"
 	failingJob    WorkState = "failing_a_job"
 
-	// Further problems.
+	// The other states that indicate a problem.
 	noWorkers     WorkState = "no_workers"
 	unreachable   WorkState = "workers_unreachable"
 	blocked       WorkState = "blocked"
@@ -205,11 +205,11 @@ func (g *Group) isSaturated() bool {
 	return g.Busy > 0 && !g.Unlimited && !slices.ContainsFunc(g.Workers, hasCapacity)
 }
 
-// isFallingBehind reports whether the backlog has grown while jobs from a minute ago are still waiting. Batches do not
-// qualify if each drains before the next arrives.
+// isFallingBehind reports whether the workers are saturated, the backlog has grown in the last minute, and jobs older
+// than that are still waiting. The last condition excludes bursts that drain quickly.
 func (g *Group) isFallingBehind() bool {
 	minuteAgo := len(g.History) - 1 - int(time.Minute/status.Step)
-	const sampleAge = time.Minute + status.Step // maximum age of that sample
+	const sampleAge = time.Minute + status.Step // maximum age of g.History[minuteAgo]
 	return minuteAgo >= 0 && g.Jobs.Waiting > g.History[minuteAgo] && g.Jobs.OldestSeconds > sampleAge.Seconds() && g.isSaturated()
 }
 

@@ -7,8 +7,8 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// MaxTrailingBytes is how much of the log before a snapshot is kept, so that a follower that is slightly behind does
-// not need the snapshot. A smaller snapshot is cheap to send, so no more than its own size is kept.
+// MaxTrailingBytes limits how much of the log is kept from before a snapshot. These entries let a follower that is
+// slightly behind catch up without the snapshot. Fewer are kept for a small snapshot, which is cheap to send.
 const MaxTrailingBytes = 4 << 20
 
 // entries is a log with consecutive indexes.
@@ -56,7 +56,8 @@ func (l entries) contains(snapshot *raft.SnapshotMeta) bool {
 // compact returns what remains of the log once a snapshot is stored.
 //
 // A log that does not contain the snapshot's last entry is obsolete (section 7 of the Raft paper). It is replaced by a
-// placeholder for that entry, because a follower looks up the term there. A leader never sends the first entry of its log.
+// placeholder for that entry, whose term Raft still looks up on a follower. The placeholder is never replicated,
+// because a leader never sends the first entry of its log.
 func (l entries) compact(snapshot *raft.SnapshotMeta) entries {
 	if !l.contains(snapshot) {
 		return entries{{Index: snapshot.Index, Term: snapshot.Term, Type: raft.LogNoop}}

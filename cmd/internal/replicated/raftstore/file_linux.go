@@ -18,7 +18,8 @@ func Sync(file fsutil.File) error {
 	}
 }
 
-// birthTime returns when a file was created, or 0 if the file system does not record that. No copy can preserve it.
+// birthTime returns when a file was created, or 0 if the file system does not record that. Copying a file always
+// changes this time.
 func birthTime(file fsutil.File) int64 {
 	var stat unix.Statx_t
 	if unix.Statx(int(file.Fd()), "", unix.AT_EMPTY_PATH, unix.STATX_BTIME, &stat) != nil || stat.Mask&unix.STATX_BTIME == 0 {
