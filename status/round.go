@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// A round is repeated once it reaches these ages. freshRound applies to a query with Fresh, and staleRound to others.
+// Maximum ages of a cached check result: freshRound for a query with Fresh, and staleRound for others.
 const (
 	freshRound = time.Second
 	staleRound = 10 * time.Second
@@ -28,8 +28,8 @@ func (r *round[T]) olderThan(age time.Duration) bool {
 	}
 }
 
-// recentRound returns *latest, first replacing it with a new run of check if it is older than stale. If fresh is set
-// or the membership has changed, the limit is freshRound instead. It returns nil if r is closed.
+// recentRound returns the cached round in *latest, or starts a new run of check if that round is older than stale. If
+// fresh is set or the membership has changed, the limit is freshRound instead. It returns nil if r is closed.
 func recentRound[T any](r *Reporter, latest **round[T], fresh bool, stale time.Duration, check func() T) *round[T] {
 	r.mu.Lock()
 	defer r.mu.Unlock()

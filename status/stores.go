@@ -41,7 +41,7 @@ func (r *Reporter) Stores() (all []Store) {
 	for _, box := range r.outboxes.all() {
 		stats := box.Stats()
 		if box.name == sharedStore && r.replication() != nil {
-			// This outbox has no file, and the replica reports failing writes.
+			// A replicated outbox has no file of its own, and its write errors appear in the replication status.
 			all = append(all, Store{Name: box.name, Damaged: stats.Damaged, Vanished: stats.Vanished})
 			continue
 		}

@@ -13,8 +13,7 @@ import (
 
 const maxWaiting = 16
 
-// waiting returns the maxWaiting longest queues of the outboxes. It adds shorter ones that are stuck, so that busy
-// queues cannot hide them.
+// waiting returns the maxWaiting longest queues of the outboxes, plus any shorter ones that are stuck.
 func (r *Reporter) waiting() (all []Waiting) {
 	var queues []outbox.Receiver
 	for _, box := range r.outboxes.all() {
