@@ -41,8 +41,9 @@ type Contents struct {
 	tail     logTail      // set by Read
 }
 
-// Read verifies the files in dir without changing them. If only the log is damaged, it returns the usable contents along
-// with the error. Errors: fs.ErrNotExist if there are no files, ErrUntrusted, or a system error.
+// Read verifies the files in dir without changing them. If only the log is damaged, it returns the usable contents
+// along with the error. The error is fs.ErrNotExist if there are no files, ErrUntrusted if they are damaged,
+// ErrNewerFormat, or a system error.
 func Read(dir string) (*Contents, error) {
 	c := new(Contents)
 	info, body, err := OpenSnapshot(dir)

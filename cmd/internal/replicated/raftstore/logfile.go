@@ -89,7 +89,7 @@ func (f *logFile) flush(sync SyncFunc) error {
 	return err
 }
 
-// readLog fills in the log of c. After an error, c has everything that precedes the damage.
+// readLog reads a log file into c. After an error, c has everything that precedes the damage.
 func (c *Contents) readLog(from io.Reader) error {
 	r := newRecordReader(logName, from)
 	header, err := r.header()

@@ -10,8 +10,8 @@ import (
 	"io"
 )
 
-// ErrUntrusted means that a voter's files may lack something that the voter has acknowledged, so it must never vote
-// again.
+// ErrUntrusted means that a voter's files may lack something that it has acknowledged. The server must never vote with
+// these files again.
 var ErrUntrusted = errors.New("the files cannot be trusted")
 
 func damaged(format string, args ...any) error {
@@ -63,7 +63,8 @@ func (r *recordReader) next() ([]byte, error) {
 	var prefix [recordPrefix]byte
 	r.payload.Reset()
 	_, err := io.ReadFull(r.from, prefix[:])
-	if err == nil { // the buffer grows with the data, because the length is not verified yet
+	// Do not preallocate the payload, because its length is not verified yet.
+	if err == nil {
 		_, err = io.CopyN(&r.payload, r.from, int64(binary.BigEndian.Uint32(prefix[:])))
 	}
 	if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {

@@ -8,14 +8,15 @@ import (
 
 // logTail locates the end of a log that has been read.
 type logTail struct {
-	synced   int64 // the offset in the header
+	synced   int64 // the synced offset that the log's header records
 	end      int64 // end of the last valid record
 	sum      checksum
-	isUsable bool // false if a snapshot has made the log obsolete, so that new entries cannot follow its last one
+	isUsable bool // entries can be appended; false if a snapshot has made the log obsolete
 }
 
-// reopenLog appends to the existing log, for a disk that has no space for a copy. It rewrites the records after the
-// synced offset, because they may be only in the page cache. Writing the same bytes cannot damage them.
+// reopenLog opens the existing log for appending. It is the fallback for a disk that has no space to rewrite the log.
+// Records after the synced offset may be only in the page cache, so it writes them again in place. That cannot damage
+// them, because the bytes are the same.
 func (s *Store) reopenLog(tail logTail) error {
 	file, err := s.disk.OpenFile(filepath.Join(s.dir, logName), os.O_RDWR, 0)
 	if err != nil {

@@ -16,12 +16,13 @@ import (
 // SnapshotInfo is the header of a snapshot.
 type SnapshotInfo struct {
 	raft.SnapshotMeta
-	Lineage Lineage   // so that a recovery does not depend on the log
+	Lineage Lineage   // duplicated from the log, so that a recovery works without it
 	Saved   time.Time // by this server's clock
 }
 
-// The first chunk of a snapshot is snapshotMagic and a version byte. It is in the body, because Raft does not send the
-// header to followers. Version 0.5 writes no such chunk, and reads it as the deletion of a 17-byte key that never exists.
+// The first chunk of a snapshot is snapshotMagic and a version byte. The version is in the body, because Raft does not
+// send the header to followers. Parley 0.5 does not write this chunk, and harmlessly reads it as the deletion of a
+// nonexistent 17-byte key.
 const (
 	snapshotMagic   = "\x02\x11snapshot format "
 	snapshotVersion = 1

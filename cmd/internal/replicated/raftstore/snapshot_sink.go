@@ -11,7 +11,7 @@ import (
 	"github.com/parley-mesh/parley/internal/storage/fsutil"
 )
 
-// syncBytes is how much of a snapshot is written between syncs, because one large sync would also delay the log.
+// syncBytes is how much of a snapshot is written between syncs. One large sync would delay writes to the log.
 const syncBytes = 8 << 20
 
 var errOutdated = errors.New("a newer snapshot is already stored")
@@ -22,7 +22,7 @@ func (s *Store) Create(version raft.SnapshotVersion, index, term uint64, servers
 	return s.CreateAt(meta, time.Now())
 }
 
-// CreateAt is like Create, for contents that last changed at an earlier time.
+// CreateAt is like Create, but records changed as SnapshotInfo.Saved instead of the current time.
 func (s *Store) CreateAt(meta raft.SnapshotMeta, changed time.Time) (raft.SnapshotSink, error) {
 	meta.ID = snapshotName
 	header, err := json.Marshal(SnapshotInfo{SnapshotMeta: meta, Lineage: s.Stats().Lineage, Saved: changed})
@@ -42,7 +42,8 @@ func (s *Store) CreateAt(meta raft.SnapshotMeta, changed time.Time) (raft.Snapsh
 	return sink, nil
 }
 
-// snapshotSink writes a snapshot. A disk error makes the Store fail, because its log could no longer be bounded.
+// snapshotSink writes a snapshot. A disk error makes the Store fail, because without snapshots the log would grow
+// forever.
 type snapshotSink struct {
 	store    *Store
 	file     fsutil.File
@@ -78,7 +79,7 @@ func (w *snapshotSink) Close() error {
 	}
 	info, _, err := verifySnapshot(w.file)
 	if errors.Is(err, ErrNewerFormat) {
-		s.fail(err) // so that the server reports it, because no retry can succeed
+		s.fail(err) // no retry can succeed, so make the server report the error
 	}
 	if err != nil {
 		return err

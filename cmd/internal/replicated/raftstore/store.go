@@ -18,7 +18,8 @@ import (
 const (
 	tempSuffix = ".tmp"
 
-	// maxWriteTime limits a write to the log. A leader with a stalled disk would otherwise keep sending heartbeats.
+	// maxWriteTime is how long a write to the log may take before the Store fails. Otherwise a leader with a stalled
+	// disk would stay the leader, because it keeps sending heartbeats.
 	maxWriteTime = 10 * time.Second
 )
 
@@ -34,8 +35,9 @@ type SyncFunc func(fsutil.File) error
 // Store implements raft.LogStore, raft.StableStore and raft.SnapshotStore. It compacts the log itself, so
 // raft.Config.TrailingLogs must be unlimited.
 //
-// The first write error is permanent. Raft panics if it cannot store a term, so Set hides that error from it. To keep the
-// server from acting on a lost vote, its transport must send nothing once [Store.Healthy] is done.
+// After a write error, the Store fails permanently. Set does not return that error, because Raft panics if it cannot
+// store a term. Raft may therefore believe that a lost vote was stored, so the server's transport must send nothing
+// once [Store.Healthy] is done.
 type Store struct {
 	disk    fsutil.Disk
 	dir     string
@@ -46,10 +48,10 @@ type Store struct {
 	writing await.Mutex // held during disk writes, which do not block readers
 	file    *logFile
 
-	mu               sync.Mutex // changing the contents requires both locks
+	mu               sync.Mutex // changing contents requires both mu and writing
 	contents         Contents
 	logBytes         int64
-	uncompacted      int64 // the cost of the entries that were added since the snapshot
+	uncompacted      int64 // approximate memory used by the entries after the snapshot
 	snapshotIsFaulty bool
 	syncs            syncMeter
 }
@@ -81,21 +83,23 @@ func open(disk fsutil.Disk, dir string, sync SyncFunc) (*Store, error) {
 	for _, name := range unfinished {
 		_ = disk.Remove(filepath.Join(dir, name))
 	}
-	// The last run may have stopped between a rename and its sync. The log must not rely on a file that can still vanish.
+	// The previous process may have crashed after a rename but before syncing the directory. Sync it now, so that the
+	// rename cannot be undone.
 	if err := disk.SyncDir(dir); err != nil {
 		return nil, err
 	}
 	return newStore(disk, dir, *contents, sync)
 }
 
-// newStore rewrites the log, because after a failed sync the cache may contain records that are not on disk.
+// newStore returns a Store for contents. It first rewrites the log, because after a failed sync some records may exist
+// only in the page cache.
 func newStore(disk fsutil.Disk, dir string, contents Contents, sync SyncFunc) (*Store, error) {
 	s := &Store{disk: disk, dir: dir, sync: sync, contents: contents}
 	s.healthy, s.fail = context.WithCancelCause(context.Background())
 	original, _ := os.Stat(filepath.Join(dir, logName))
 	err := s.rewriteLog(contents.entries, contents.snapshot)
 	if fsutil.IsFull(err) && contents.tail.isUsable {
-		// If only the directory's sync has failed, the copy has replaced the file that the tail describes.
+		// Reuse the old log, unless rewriteLog has already replaced it and failed only to sync the directory.
 		if current, _ := os.Stat(filepath.Join(dir, logName)); os.SameFile(original, current) {
 			err = s.reopenLog(contents.tail)
 		}
@@ -125,13 +129,13 @@ type Stats struct {
 	LogBytes      int64
 	SnapshotBytes int64
 	Uncompacted   int64 // the bytes of memory that the entries after the snapshot use
-	NeedsSnapshot bool  // the snapshot has been damaged since Open
+	NeedsSnapshot bool  // the snapshot was found damaged or missing, and must be rewritten
 
 	// SyncTime is the recent average duration of a sync of the log. It is 0 before the first one.
 	SyncTime time.Duration
 }
 
-// Stats never waits for the disk.
+// Stats returns the current statistics. It never waits for the disk.
 func (s *Store) Stats() Stats {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -11,7 +11,7 @@ const (
 	// syncWindow is the time constant of the average in Stats.SyncTime.
 	syncWindow = 5 * time.Second
 
-	// probeInterval is the longest time for which an idle log is not synced.
+	// probeInterval is how often an idle log is synced to measure the sync time.
 	probeInterval = 5 * time.Second
 )
 
@@ -48,8 +48,8 @@ func (s *Store) measuredSync(file fsutil.File) error {
 	return err
 }
 
-// probeIfIdle keeps the average current without traffic. The sync has data to write, because every flush leaves the log's
-// header unsynced. It runs within Store.write.
+// probeIfIdle syncs an idle log, to keep Stats.SyncTime current. Such a sync does reach the disk, because every flush
+// leaves the log's header unsynced. It runs within Store.write.
 func (s *Store) probeIfIdle() error {
 	if time.Since(s.syncs.finished) < probeInterval {
 		return nil

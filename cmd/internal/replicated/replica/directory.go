@@ -15,8 +15,8 @@ import (
 // The names in the directory of a shared outbox.
 const (
 	replicaDir   = "replica"       // the files of package raftstore
-	stagingDir   = "replica.new"   // its replacement, while that is being written
-	readyDir     = "replica.ready" // the same, once it is complete
+	stagingDir   = "replica.new"   // the replacement for replicaDir, while it is being written
+	readyDir     = "replica.ready" // the replacement for replicaDir, once it is complete
 	discardedDir = "discarded"     // the last copy that this server stopped using
 	hostFile     = "outbox.db"     // the outbox of a single host
 	lockFile     = "lock"
@@ -113,7 +113,7 @@ func (d directory) discard() error {
 	return d.disk.RemoveAll(d.path(replicaDir))
 }
 
-// removeRecoveryRequest makes sure that moving the discarded files back does not start a recovery.
+// removeRecoveryRequest deletes recoverFile, so that restoring the discarded files later does not start a recovery.
 func (d directory) removeRecoveryRequest() error {
 	err := d.disk.Remove(d.path(replicaDir, recoverFile))
 	if errors.Is(err, fs.ErrNotExist) {

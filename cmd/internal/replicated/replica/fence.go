@@ -8,9 +8,9 @@ import (
 	"github.com/parley-mesh/parley/internal/await"
 )
 
-// keepFencing announces the current generation to a server of an earlier one, which could return with its files at
-// any time. Failed polls count toward the alerts for failed messages, so keepFencing skips a node that is down, and
-// backs off exponentially while a node runs without a server.
+// keepFencing repeatedly sends the current generation to a server from before a recovery, which could return with its
+// outdated files at any time. Failed polls count toward the alerts for failed messages. keepFencing therefore skips a
+// node that is down, and backs off while the node runs no outbox server.
 func (s *Server) keepFencing(name string) {
 	var instance uint64
 	var firstSeen, nextPoll time.Time
@@ -23,7 +23,7 @@ func (s *Server) keepFencing(name string) {
 			instance, firstSeen, nextPoll = member.Instance, time.Now(), time.Time{}
 		}
 		self := s.report()
-		if time.Now().Before(nextPoll) || slices.Contains(self.names(), name) { // the regular polls fence the current servers
+		if time.Now().Before(nextPoll) || slices.Contains(self.names(), name) { // current servers learn the generation from the regular polls
 			continue
 		}
 		if _, err := s.poll(s.ctx, name, pollRequest{Lineage: self.Lineage}); isDeclined(err) {

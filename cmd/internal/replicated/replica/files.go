@@ -18,8 +18,8 @@ const (
 	// of the snapshot, so that the cost of snapshots stays proportional to the traffic.
 	minLogLimit = 16 << 20
 
-	// A compaction whose purpose is to return disk space must free at least minGain. Unless space is short, it also waits
-	// for shrinkInterval after the previous one.
+	// A compaction that only reclaims disk space must free at least minGain bytes. Unless space is short, such
+	// compactions are at least shrinkInterval apart.
 	minGain        = 1 << 20
 	shrinkInterval = 10 * time.Second
 
@@ -34,13 +34,14 @@ type usage struct {
 	free     int64
 }
 
-// usage never waits for the disk.
+// usage returns the voter's disk usage without waiting for the disk.
 func (v *voter) usage() usage {
 	stats := v.store.Stats()
 	return usage{stats, v.machine.size.Load(), v.budget.Load() - stats.LogBytes - stats.SnapshotBytes}
 }
 
-// measureBudget must not overlap one of this voter's own snapshots, whose temporary file would count as lost space.
+// measureBudget updates v.budget, the disk space available for the log and the snapshot. It must not run while this
+// voter writes a snapshot, because the temporary file would count as lost space.
 func (v *voter) measureBudget() {
 	stats := v.store.Stats()
 	free, isKnown := v.cfg.freeSpace(v.cfg.Dir)
@@ -50,16 +51,18 @@ func (v *voter) measureBudget() {
 	v.budget.Store(free + stats.LogBytes + stats.SnapshotBytes)
 }
 
-// reserve returns the space that new jobs leave for the log, so that stored jobs can finish.
+// reserve returns the disk space that new jobs must leave free, so that the log can record the completion of stored
+// jobs.
 func reserve(contents int64) int64 { return 3<<20 + contents/8 }
 
-// compactionNeeds returns the free space for a new snapshot, and for the new log that is written once the old snapshot is gone.
+// compactionNeeds returns the free space that a compaction needs: for the new snapshot, and then for the new log once
+// the old snapshot is gone.
 func (u usage) compactionNeeds() int64 {
 	return u.contents + max(min(u.contents, raftstore.MaxTrailingBytes)-u.SnapshotBytes, 0)
 }
 
-// headroom returns the free space that is not reserved. It always allows for the longest trailing log, which a burst of
-// jobs can fill before the next report.
+// headroom returns the free space that remains after setting aside the next compaction and the reserve. It assumes the
+// longest possible trailing log, because a burst of jobs can create one before the next report.
 func (u usage) headroom() int64 {
 	return u.free - u.contents - max(raftstore.MaxTrailingBytes-u.SnapshotBytes, 0) - reserve(u.contents)
 }
@@ -128,7 +131,8 @@ func (j *journal) Space(growth int64) (forJobs, forResults int64) {
 	return forJobs, forJobs + reserve(size)/4
 }
 
-// problem reports a disk that is about to refuse jobs. growth is set aside for the stored jobs.
+// problem reports whether the disk is about to be too full for new jobs. growth is the space set aside for the jobs
+// that are already stored.
 func (u usage) problem(growth int64) problem {
 	// There must be space for the growth and one MiB of new jobs. Each byte needs 17/8 on disk; see capacity.
 	margin := (growth + 1<<20) * 17 / 8

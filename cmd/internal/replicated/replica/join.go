@@ -15,7 +15,7 @@ import (
 	"github.com/parley-mesh/parley/internal/storage/memkv"
 )
 
-// createOrJoin gives a server without a replica its first files.
+// createOrJoin initializes a server that has no replica, by creating the outbox or joining an existing one.
 func (s *Server) createOrJoin() (err error) {
 	if !s.isListed() {
 		return s.retire()
@@ -50,7 +50,7 @@ func (s *Server) createOrJoin() (err error) {
 		}
 		s.setProblem(obstacle)
 		if obstacle != (problem{}) {
-			await.Sleep(s.ctx, 2*time.Second) // the search involves every member
+			await.Sleep(s.ctx, 2*time.Second) // findOtherOutbox queries every member, so retry slowly
 		}
 	}
 	return nil
@@ -79,7 +79,8 @@ func (v *view) creator() string {
 	return ""
 }
 
-// rejoin replaces files that cannot be trusted. It waits for a leader first, because until then a recovery may need them.
+// rejoin replaces files that cannot be trusted. It keeps them until there is a leader, because a recovery may need
+// them.
 func (s *Server) rejoin(cause error) error {
 	return s.joinNextLeader(problem{
 		Text:      "it cannot use its copy of the outbox, because " + cause.Error(),
@@ -99,7 +100,8 @@ func (s *Server) joinNextLeader(p problem) error {
 	return nil
 }
 
-// startEmpty makes this server a new voter, which waits for the leader to add it. reason is empty if it had no files.
+// startEmpty makes this server a new voter, which waits for the leader to add it. reason explains why its old files are
+// discarded, and is empty if it had none.
 func (s *Server) startEmpty(lineage raftstore.Lineage, reason string) error {
 	if reason != "" {
 		s.cfg.Logger.Warn("replacing this server's copy of the outbox", "reason", reason, "old_files", s.dir.path(discardedDir))
@@ -112,7 +114,7 @@ func (s *Server) create(lineage raftstore.Lineage, initial *state) error {
 	return s.replaceFiles(lineage, func(store *raftstore.Store) error {
 		id := voterID(store.Stats().Identity)
 		members := raft.Configuration{Servers: []raft.Server{{ID: id, Address: raft.ServerAddress(id)}}}
-		// No log has an entry 1, so Raft always sends a new server the snapshot.
+		// Start at index 2, so that entry 1 never exists. Raft then has to send every new server the snapshot.
 		meta := raft.SnapshotMeta{Version: raft.SnapshotVersionMax, Index: 2, Term: 1, Configuration: members, ConfigurationIndex: 2}
 		sink, err := store.CreateAt(meta, initial.changed)
 		if err != nil {

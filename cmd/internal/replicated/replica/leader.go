@@ -32,7 +32,8 @@ func (j *journal) Load() (*memkv.Map, time.Duration) {
 	return j.latest.contents, min(max(time.Since(j.latest.changed), 0), j.maxIdle)
 }
 
-// Append waits for the state machine instead of Raft's future, which may never complete if Raft shuts down.
+// Append implements wiring.Journal. It waits for the state machine, because Raft's future may never complete if Raft
+// shuts down.
 func (j *journal) Append(changes memkv.WriteSet) (*memkv.Map, error) {
 	if j.leading.Err() != nil {
 		return nil, wiring.ErrNotAppended
@@ -63,7 +64,7 @@ func (v *voter) leaderTerm() uint64 {
 	return term
 }
 
-// startLeading runs an engine. It must be called at most once for each term.
+// startLeading starts the outbox engine. It must be called at most once for each term.
 func (v *voter) startLeading(term uint64, maxIdle time.Duration) {
 	leading, abort := context.WithCancel(v.running)
 	serving, stop := context.WithCancel(leading)
@@ -85,7 +86,8 @@ func (v *voter) startLeading(term uint64, maxIdle time.Duration) {
 func (v *voter) lead(serving context.Context, j *journal) error {
 	v.machine.setJournal(j)
 	defer v.machine.setJournal(nil)
-	if _, err := j.Append(nil); err != nil { // after this, the entries of all earlier leaders have been applied
+	// An empty entry acts as a barrier: once it is applied, so are the entries of all earlier leaders.
+	if _, err := j.Append(nil); err != nil {
 		return err
 	}
 	closeEngine, err := v.cfg.OpenEngine(j)
@@ -120,7 +122,7 @@ func (v *voter) handOver(successor raft.ServerID) {
 	v.raft.LeadershipTransferToServer(successor, raft.ServerAddress(successor))
 	ctx, cancel := context.WithTimeout(v.running, v.cfg.Timeout)
 	defer cancel()
-	for await.Sleep(ctx, 5*time.Millisecond) { // the successor may need this server's vote
+	for await.Sleep(ctx, 5*time.Millisecond) { // keep running, because the successor may need this server's vote
 		if _, leader := v.raft.LeaderWithID(); leader != "" && leader != v.id {
 			return
 		}
