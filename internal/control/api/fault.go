@@ -102,7 +102,7 @@ const (
 //
 // Message and Reason are rendered from the fault's parts. To change them, use a method such as [Fault.WithAdvice].
 type Fault struct {
-	Code    Code     `json:"code"`
+	Code    Code     `json:"code"`              // the kind of failure
 	Exit    int      `json:"exit,omitempty"`    // exit code of a command; the gateway omits it
 	Message string   `json:"message"`           // one sentence: what was tried, on which node, and what to do next
 	Reason  string   `json:"reason,omitempty"`  // Message without its advice, if that is known; the gateway omits it
