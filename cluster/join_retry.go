@@ -223,9 +223,9 @@ func outcomeOf(err error) redial.Outcome {
 // isOtherCA reports whether a join failed because the peer's certificate is not from a CA or issuer that this node
 // trusts. An outdated charter on just one side cannot be the cause, because the nodes have already exchanged charters.
 //
-// Two nodes of the same CA get the same error if both charters are outdated, for example after a restore. A third node
-// may update the peer at any time. The result is therefore false if the peer has the expected name and this node has no
-// other route to its cluster (t.Urgent).
+// Two nodes of the same CA get the same error if both charters are outdated, for example after a restore. That clears
+// up when a third node updates the peer. To keep retrying until then, isOtherCA returns false if the peer has the
+// expected name and is this node's only route to its cluster (t.Urgent).
 func isOtherCA(err error, t redial.Target) bool {
 	peer, ok := errors.AsType[*identity.PeerError](err)
 	if !ok || t.Urgent && peer.Name == t.Name {

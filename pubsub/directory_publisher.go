@@ -79,8 +79,8 @@ func (x *publisher) isSelectiveLocked(p *peer) bool {
 }
 
 // acknowledgesLocked reports whether this node should acknowledge a revision fetched from p without waiting for a
-// notification. That saves p's Subscription.Known a second connection to every publisher. previous is the revision held
-// before the fetch, or 0.
+// notification. Otherwise, Subscription.Known on p would open a second connection to every publisher. The argument
+// previous is the revision held before the fetch, or 0.
 func (x *publisher) acknowledgesLocked(p *peer, previous uint64) bool {
 	return x.isSelectiveLocked(p) && (previous == 0 || wiring.IsLeafOfLargeFleet(x.deps.fleet))
 }

@@ -181,7 +181,8 @@ func (f *followedName) run() {
 	}
 }
 
-// joined returns the name of this node if the socket also offers the name that it follows, and otherwise "".
+// joined returns this node's name if the socket also offers the service that it follows, and otherwise "". Such a
+// socket dials only nodes whose names sort later, so that each pair connects once.
 func (f *followedName) joined() string {
 	if node := f.deps.node; node != nil {
 		if sock, _ := f.root.names.offers.Load(offer{f.dir, f.service}); sock == f.root.sock {

@@ -127,8 +127,8 @@ func (p *pollCarrier) end() {
 	p.changed.Notify()
 }
 
-// endIfUnfetched stops the fetching unless the opener has already fetched the frame in flight. It reports whether it
-// did so.
+// endIfUnfetched stops the fetching and returns true. If the opener has already fetched the frame in flight, it does
+// nothing and returns false.
 func (p *pollCarrier) endIfUnfetched() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -132,8 +132,8 @@ func (m *Aged) write(e entry) (change []byte, err error) {
 	defer m.mu.Unlock()
 	old, now := m.table.Get(e.Key, 0), m.expireLocked()
 	earliest := now
-	// Allow for the old writer's clock being ahead, as Plain.write does. Only deletions do so, because a value would
-	// outlive its TTL.
+	// For a deletion, add the previous writer's clock offset, as Plain.write does. Adding the offset to a value would
+	// extend its lifetime beyond the TTL.
 	if e.Deleted {
 		earliest += old.Ahead
 	}

@@ -284,9 +284,9 @@ func (s *search) isCutOffFromLastMatch() bool {
 
 func (c *candidate) stays() bool { return c.status == lacking || c.status == covering }
 
-// doOriginsStay reports whether all live writers that have made changes have confirmed that they are staying. The
-// farewell omits their changes, so they must remain to supply them. Being in the member list is not enough, because a
-// writer may just have handed its state to this node, or been killed.
+// doOriginsStay reports whether every live writer that has made changes has confirmed that it is not leaving. This
+// node's handover omits those changes, so the writers must remain to supply them. Being in the member list is not
+// enough, because a writer may just have handed its state to this node, or been killed.
 func (s *search) doOriginsStay() bool {
 	return !slices.ContainsFunc(s.state.ledger.all(), func(count wire.Count) bool {
 		c := s.byInstance[count.Origin]

@@ -116,7 +116,8 @@ func (q *Queue) widthLocked(rtt time.Duration, now time.Time) int {
 	if !oldest.needsTicket() { // the job was rejected, so the members are probably busy
 		n *= waitListsPerJob
 	}
-	// On a high-latency link, two round trips without a reply are enough to show that a member is busy.
+	// Double every widenTrips round trips, or after maxWidening if that is sooner. Always wait two round trips, so that
+	// a member on a high-latency link can reply.
 	step := min(widenTrips*rtt, max(maxWidening, 2*rtt))
 	for at := oldest.since.Add(step); n < len(q.members); at = at.Add(step) {
 		if at.After(now) {

@@ -61,7 +61,8 @@ func (b *base) jobFor(ctx context.Context, caller rights.Rights, call api.JobCal
 	switch {
 	case job.IsBehind: // hide the earlier message, which may be on another topic
 		job.Why = "behind an earlier message"
-	case job.Attempts == 0 && job.Reason != api.StateFailed: // the agent wrote this text, not the handler, so remove its suggestion
+	// No handler has run, so Why comes from the agent. PlainWhy omits its suggestion of similar names.
+	case job.Attempts == 0 && job.Reason != api.StateFailed:
 		job.Why = cmp.Or(job.PlainWhy, job.Why)
 	}
 	return job, err

@@ -19,8 +19,8 @@ import (
 // callTimeout is how long the agent has to accept an answer or a report before it is sent again.
 const callTimeout = 5 * time.Second
 
-// signalSkew delays the answer for a job whose command was killed. A supervisor may be signaling this process too. The
-// delay lets the agent learn of the drain first, so that it does not count the interruption as a failure.
+// signalSkew delays the answer for a job whose command was killed. If a supervisor signaled this process too, the
+// listener is about to drain. The agent must learn that first, so that it does not count the interruption as a failure.
 const signalSkew = 100 * time.Millisecond
 
 // listener holds the state of one session between a Runner and an agent.
