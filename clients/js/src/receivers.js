@@ -245,7 +245,7 @@ export class Receiver {
    */
   #takeRepeat(delivery) {
     if (!this.#stored || delivery.message.kind !== "outbox") return false;
-    if (this.#stored.isAbandoned(delivery)) { // after a reconnect, the agent does not know that it is still running
+    if (this.#stored.isAbandoned(delivery)) { // after a reconnect, the agent is unaware of the earlier attempt
       this.#answer(delivery, { error: "its worker is still running an earlier attempt", not_now: true });
       return true;
     }

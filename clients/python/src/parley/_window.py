@@ -62,7 +62,7 @@ class Window(Generic[_S]):
         self._loop = asyncio.get_running_loop()
         self._flush_bytes = limits["window_bytes"] // 8
         self.free_calls = limits["calls"] - _SPARE_CALLS
-        self.free_bytes = limits["window_bytes"] - limits["calls"] * OVERHEAD  # reserve space for every call to be a flush
+        self.free_bytes = limits["window_bytes"] - limits["calls"] * OVERHEAD  # reserve one flush per call, so that flushes fit
         self.publishes = Lane(PUBLISHES, session)
         self.lanes = {PUBLISHES: self.publishes}
         self.flushes: dict[int, tuple[Lane[_S], int, int]] = {}  # by ref: the lane, its sent count, and the bytes to release
