@@ -23,7 +23,8 @@ func (s *Server) keepFencing(name string) {
 			instance, firstSeen, nextPoll = member.Instance, time.Now(), time.Time{}
 		}
 		self := s.report()
-		if time.Now().Before(nextPoll) || slices.Contains(self.names(), name) { // current servers learn the generation from the regular polls
+		// Current servers learn the generation from the regular polls.
+		if time.Now().Before(nextPoll) || slices.Contains(self.names(), name) {
 			continue
 		}
 		if _, err := s.poll(s.ctx, name, pollRequest{Lineage: self.Lineage}); isDeclined(err) {

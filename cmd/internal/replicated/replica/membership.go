@@ -8,7 +8,6 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// minServers is the smallest number of servers of a replicated outbox.
 const minServers = 3
 
 // change is one step toward the wanted Raft configuration.
@@ -17,9 +16,9 @@ type change struct {
 	id      raft.ServerID
 }
 
-// wantedNames returns the nodes that should vote. They change only when all listed servers agree on the list, so that
-// leaders with different lists do not undo each other's work. A new or recovered outbox adds servers without waiting
-// for that.
+// wantedNames returns the nodes that should vote. It adopts this server's list only once all listed servers agree on
+// it, so that leaders with different lists do not undo each other's work. A new or recovered outbox adopts the list
+// immediately.
 func (v *view) wantedNames() []string {
 	current := nodesOf(v.self.Members)
 	if v.isUnanimous() || len(current) < minServers {
@@ -30,8 +29,9 @@ func (v *view) wantedNames() []string {
 
 // nextChange returns the leader's next membership change, or nil.
 //
-// A server first catches up without a vote. The voter that it replaces is removed after its promotion, or just before it
-// if that voter is dead and would raise the quorum. No voter is removed unless the remaining ones have a healthy majority.
+// A new server catches up as a nonvoter, and is then promoted. The voter that it replaces is removed afterwards. A dead
+// voter is removed first instead, so that the promotion does not raise the quorum. No voter is removed unless the
+// remaining ones have a healthy majority.
 func (v *view) nextChange() *change {
 	wanted, members := v.wantedNames(), v.self.Members
 	for _, name := range wanted {
@@ -49,7 +49,7 @@ func (v *view) nextChange() *change {
 		switch {
 		case isObsolete && m.Suffrage != raft.Voter:
 			return &change{raft.RemoveServer, m.ID}
-		case isObsolete && m.ID != v.self.Voter: // the leader hands over first
+		case isObsolete && m.ID != v.self.Voter: // a leader hands over before it is removed
 			obsolete = append(obsolete, m.ID)
 		case m.Suffrage != raft.Voter && v.isCurrent(m.ID, v.self):
 			ready = append(ready, m.ID)
@@ -71,8 +71,9 @@ func (v *view) nextChange() *change {
 	return nil
 }
 
-// mayServe reports whether the leader has enough voters. No job is ever acknowledged on a single disk. A new or recovered
-// outbox also waits a while for the other running servers, so that its first job already survives the loss of one.
+// mayServe reports whether the leader has enough voters to accept jobs. It needs two, so that no job is acknowledged on
+// a single disk. A new or recovered outbox also waits briefly until all running servers vote, so that it tolerates a
+// failure from the start.
 func (v *view) mayServe(uptime time.Duration) bool {
 	const formingTime = 10 * time.Second
 	voters := len(votersOf(v.self.Members))
@@ -105,15 +106,16 @@ func (v *view) successor(maxSyncTime time.Duration) raft.ServerID {
 	return cmp.Or(bestFast.Voter, best.Voter)
 }
 
-// isReplaced reports whether the leader's voters are exactly the servers in this server's list.
+// isReplaced reports whether the leader's voters match this server's --outbox-at, so that an unlisted server can
+// retire.
 func (v *view) isReplaced() bool {
 	leader := v.leader()
 	return leader != nil && leader.IsServing &&
 		slices.Equal(nodesOf(leader.Members), v.self.Servers) && len(votersOf(leader.Members)) == len(v.self.Servers)
 }
 
-// submit proposes a change without waiting for its commit. Raft accepts one change at a time, and a change that is
-// rejected or lost is derived again from a later view.
+// submit proposes a change without waiting for its commit. If Raft rejects or loses the change, nextChange returns it
+// again.
 func (v *voter) submit(c *change) {
 	const timeout = pollInterval / 4
 	switch c.command {

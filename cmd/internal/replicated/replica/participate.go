@@ -25,7 +25,8 @@ func (s *Server) participate(store *raftstore.Store) error {
 	return err
 }
 
-// vote is the main loop of a server with usable files. If it returns next, that must run after the store is closed.
+// vote is the main loop of a server with usable files. If next is not nil, the caller must run it after closing the
+// store.
 func (s *Server) vote(store *raftstore.Store) (next func() error, err error) {
 	found := store.Stats()
 	if found.Node != s.name {
@@ -86,7 +87,7 @@ func (s *Server) vote(store *raftstore.Store) (next func() error, err error) {
 			if errors.Is(err, raftstore.ErrReopen) {
 				return nil, nil
 			}
-			s.setProblem(s.diagnose(err)) // closing blocks for as long as the disk is stalled
+			s.setProblem(s.diagnose(err)) // report this first, because closing blocks while the disk is stalled
 			return nil, err
 		case <-v.raft.LeaderCh():
 		case <-time.After(pollInterval / 2):
@@ -163,7 +164,6 @@ func (v *view) hasSource() bool {
 	})
 }
 
-// supersededBy returns a newer generation of this server's outbox, if it knows one.
 func (s *Server) supersededBy(view *view) (raftstore.Lineage, bool) {
 	s.mu.Lock()
 	known := []raftstore.Lineage{s.successor}

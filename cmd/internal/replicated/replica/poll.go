@@ -20,15 +20,15 @@ const (
 	pollInterval = 250 * time.Millisecond
 	maxPollBytes = 64 << 10
 
-	// pollVersion is the format of requests and reports. It changes only if older servers would misread them, because
-	// they ignore unknown fields.
+	// pollVersion is the format version of requests and reports. Increase it only if older servers would misread them.
+	// Adding a field is safe, because unknown fields are ignored.
 	pollVersion = 1
 )
 
 var errNewerPoll = errors.New("the poll has the format of a newer version of Parley; upgrade the older server")
 
-// pollRequest asks for a report. It also fences the servers of earlier generations, which may not know the sender's
-// name. Only servers know the lineage ID, so no other node can fence them.
+// pollRequest asks for a report. Its Lineage also fences a server of an earlier generation, even one that does not know
+// the sender. The lineage ID authorizes that, because only servers know it.
 type pollRequest struct {
 	Version int               `json:"version,omitempty"`
 	Lineage raftstore.Lineage `json:"lineage,omitzero"`
@@ -37,7 +37,7 @@ type pollRequest struct {
 // peer is what a server knows about another. Server.mu guards it.
 type peer struct {
 	stop      context.CancelFunc
-	wasPolled bool    // excludes failed polls that began before Server.hasContact
+	wasPolled bool    // a poll has succeeded, or one that began after Server.hasContact has failed
 	report    *report // nil if the last poll failed
 	isNewer   bool    // its last report had an unknown format
 	lag       uint64
@@ -83,12 +83,12 @@ func (s *Server) keepPolling(ctx context.Context, name string, p *peer) {
 	for {
 		self := s.report()
 		s.mu.Lock()
-		progress := s.progress // as of before the poll, so that a slow reply is not mistaken for lag
+		progress := s.progress // copy before the poll, so that a slow reply is not mistaken for lag
 		hadContact := s.hasContact
 		s.mu.Unlock()
 		r, err := s.poll(ctx, name, pollRequest{Lineage: self.Lineage})
 		if ctx.Err() != nil {
-			return // the last report is still needed for the handover
+			return // keep the last report, which the leadership transfer needs
 		}
 		s.mu.Lock()
 		// Until a peer has responded, a failure may only mean that this node had not joined the cluster.
@@ -180,8 +180,8 @@ func (s *Server) answerPoll(_ context.Context, from string, body []byte) ([]byte
 	return json.Marshal(r)
 }
 
-// progress tracks the leader's position in the log. Followers are compared with a position that is over a second old,
-// because they always learn of a commit later than the leader.
+// progress tracks the leader's position in the log, to measure the followers' lag. It uses a position that is over a
+// second old, because followers always learn of a commit later than the leader.
 type progress struct {
 	generation      int64
 	settled, recent uint64

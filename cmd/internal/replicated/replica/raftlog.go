@@ -15,8 +15,8 @@ import (
 	"github.com/parley-mesh/parley/internal/limit/ratelog"
 )
 
-// raftLog passes Raft's messages to the agent's log. Errors are rate-limited, because they repeat for as long as a server
-// is down. Warnings accompany every election, so they are logged at debug level with the rest.
+// raftLog passes Raft's messages to the agent's log. Errors are rate-limited, because they repeat while a server is
+// down. Warnings are logged at debug level, because every election causes some.
 type raftLog struct {
 	debug   *slog.Logger
 	errors  *ratelog.Log

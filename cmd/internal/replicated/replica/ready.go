@@ -9,14 +9,14 @@ import (
 	"github.com/parley-mesh/parley/internal/text/display"
 )
 
-// leaderDiscoveryTime is how long after its start a server assumes that there is a leader that it has not found yet.
+// leaderDiscoveryTime is how long a starting server assumes that a leader exists, before it has found one.
 const leaderDiscoveryTime = 5 * time.Second
 
 // CheckReady returns why a rolling restart must wait for this server, or nil. The server must have a vote, and must have
 // caught up with a leader once since it started.
 //
-// While too few servers run to elect a leader, it returns nil. A supervisor may be waiting for this server before it starts
-// the next, and an outage of the outbox must not take the agent's other work out of service.
+// CheckReady returns nil while too few servers are running to elect a leader. Otherwise, a supervisor that waits for
+// this server would never start the next, and an outbox outage would take the whole agent out of service.
 func (s *Server) CheckReady() error {
 	status := s.Status()
 	if status == nil {
@@ -38,7 +38,7 @@ func (s *Server) CheckReady() error {
 	return nil
 }
 
-// canHaveLeader reports whether a majority is running, or Raft has heard from a leader whose polls fail.
+// canHaveLeader reports whether a majority is running, or Raft has heard from a leader that does not answer polls.
 func (s *Server) canHaveLeader(status *replication.Status) bool {
 	voting := 0
 	for _, server := range status.Servers {
@@ -50,8 +50,8 @@ func (s *Server) canHaveLeader(status *replication.Status) bool {
 	return voting > len(status.Servers)/2 || self.Leader != "" && !self.isLeader()
 }
 
-// hasCaughtUp reports whether this voter is current, and has what the leader had when the voter first saw it. The second
-// condition covers the first seconds, in which the lag is not known yet.
+// hasCaughtUp reports whether this voter's state is Current, and it has reached the first index that it saw the leader
+// report. The index check is needed in the first seconds, before the lag is known.
 func (v *voter) hasCaughtUp(view *view) bool {
 	leader := view.leader()
 	if leader == nil || !leader.IsServing {

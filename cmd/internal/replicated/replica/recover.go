@@ -19,7 +19,7 @@ type Copy struct {
 	Generation time.Time `json:"generation"` // copies rank by generation, then term, then index
 	Term       uint64    `json:"term"`
 	Index      uint64    `json:"index"`
-	LastWrite  time.Time `json:"last_write"`       // a server that was catching up may also lack earlier changes
+	LastWrite  time.Time `json:"last_write"`       // approximate: a server that was catching up may lack earlier changes
 	Damage     string    `json:"damage,omitempty"` // why later entries are unreadable
 
 	lineage  raftstore.Lineage
@@ -50,8 +50,8 @@ func Recover(dir string, confirm bool) (*Copy, error) {
 	return c, fsutil.WriteFileForOwner(d.path(replicaDir, recoverFile), 0o600, time.Now().AppendFormat(nil, time.RFC3339Nano))
 }
 
-// readCopy applies every readable entry, as raft.RecoverCluster does. An entry that was never committed belongs to a call
-// whose outcome was reported as unknown.
+// readCopy loads the snapshot and applies every readable entry, as raft.RecoverCluster does. Applying uncommitted
+// entries is safe, because their callers were told that the outcome is unknown.
 func readCopy(dir string) (*Copy, error) {
 	info, snapshot, err := raftstore.OpenSnapshot(dir)
 	if errors.Is(err, fs.ErrNotExist) {

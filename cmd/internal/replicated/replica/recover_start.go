@@ -13,11 +13,11 @@ import (
 	"github.com/parley-mesh/parley/internal/storage/fsutil"
 )
 
-// slowOpening is how long a recovery waits for another server's files before it reports that.
+// slowOpening is how long a recovery waits for another server to open its files before reporting a problem.
 const slowOpening = 30 * time.Second
 
-// A refusal records why a recovery must not proceed. It replaces the time in recoverFile, so that a later restart
-// cannot complete the recovery while the other server is down.
+// A refusal records why a recovery must not proceed. It is saved in recoverFile, so that a restart cannot complete the
+// recovery while the server that prevented it is down.
 type refusal struct {
 	Server string `json:"server"`
 
@@ -27,8 +27,8 @@ type refusal struct {
 	IsUnknown bool `json:"unknown,omitempty"` // see findUnknownServer
 }
 
-// recover starts a new generation, as [Recover] has requested. That fences the old servers irreversibly, so it first
-// checks that they are not serving, and that none has a later copy.
+// recover starts the new generation that [Recover] requested. That fences the old servers irreversibly, so recover
+// first checks that none is serving or has a later copy.
 func (s *Server) recover() error {
 	if !s.isListed() {
 		return problem{
@@ -61,7 +61,7 @@ func (s *Server) recover() error {
 		return nil
 	}
 
-	// The time also orders two recoveries from the same backup.
+	// Using the time gives two recoveries from the same backup different generations.
 	generation := max(c.lineage.Generation+1, time.Now().UnixNano())
 	lineage := raftstore.Lineage{ID: c.lineage.ID, Generation: generation, Former: union(c.lineage.Former, c.Servers)}
 	if err := s.create(lineage, &c.state); err != nil {
@@ -94,7 +94,6 @@ func (r *refusal) explain(marker string) problem {
 	return p
 }
 
-// checkRecovery returns nil if no reachable server is a reason to refuse the recovery of c.
 func (s *Server) checkRecovery(c *Copy) *refusal {
 	known := union(s.cfg.Servers, c.Servers)
 	if r := s.findLaterCopy(known, c.position); r != nil {
@@ -103,12 +102,12 @@ func (s *Server) checkRecovery(c *Copy) *refusal {
 	if r := s.findUnknownServer(known); r != nil {
 		return r
 	}
-	// The first check may have overlapped this node's joining the cluster, and is outdated after a long search.
+	// Check again. The first check may have run before this node had fully joined, and the search may have taken long.
 	return s.findLaterCopy(known, c.position)
 }
 
-// findLaterCopy compares own with the known servers. It waits until at least one of them responds and every live one has
-// been compared, or until this server closes.
+// findLaterCopy returns a refusal if a known server is ahead of own or has a leader. It waits until at least one server
+// has responded and every live one has been compared, or until this server closes.
 func (s *Server) findLaterCopy(known []string, own raftstore.Position) *refusal {
 	started := time.Now()
 	for s.awaitReports() {
@@ -134,8 +133,6 @@ func (s *Server) findLaterCopy(known []string, own raftstore.Position) *refusal 
 	return nil
 }
 
-// compareCopies returns a refusal if a server has a leader or may be ahead of own. It picks the server that is
-// furthest ahead.
 func compareCopies(own raftstore.Position, reports map[string]*report) (found *refusal) {
 	latest := own
 	for name, r := range reports {
@@ -151,8 +148,8 @@ func compareCopies(own raftstore.Position, reports map[string]*report) (found *r
 	return found
 }
 
-// findUnknownServer looks for a live member that has a usable replica, but is not among the known servers. Such a
-// server was added after a backup was made. It cannot be fenced, because only known servers may learn the outbox's ID.
+// findUnknownServer looks for a live member that has a usable replica but is not in known, such as a server added after
+// the backup was made. Such a server cannot be fenced, because fencing would reveal the outbox's ID to it.
 func (s *Server) findUnknownServer(known []string) *refusal {
 	var others []string
 	for _, m := range s.cfg.Cluster.Members() {
@@ -171,8 +168,8 @@ func (s *Server) findUnknownServer(known []string) *refusal {
 	return nil
 }
 
-// pollOthers returns the reports of the other named servers that respond. silent is the name of a server that is
-// alive but has neither sent a report nor declined the poll, if there is one.
+// pollOthers polls the named servers, except this one, and returns their reports. silent is a live server that neither
+// reported nor declined, or "".
 func (s *Server) pollOthers(names []string, req pollRequest) (reports map[string]*report, silent string) {
 	replies, errs := make([]*report, len(names)), make([]error, len(names))
 	var polls sync.WaitGroup

@@ -13,17 +13,17 @@ import (
 // A report is the state that a server returns to the polls of the others.
 type report struct {
 	Version      int      `json:"version,omitempty"` // see pollVersion
-	Servers      []string `json:"servers"`           // its --outbox-at; empty once it has retired
+	Servers      []string `json:"servers"`           // the server's --outbox-at; empty once it has retired
 	IsEmpty      bool     `json:"empty,omitempty"`
 	CanImport    bool     `json:"can_import,omitempty"`
 	IsRecovering bool     `json:"recovering,omitempty"`
-	IsOpening    bool     `json:"opening,omitempty"` // it does not know yet what its files contain
+	IsOpening    bool     `json:"opening,omitempty"` // the server has not read its files yet
 	Problem      problem  `json:"problem,omitzero"`
 
-	// Position is that of its files, even if it cannot vote with them.
+	// Position is the position of the server's files, even if it cannot vote with them.
 	Position raftstore.Position `json:"position,omitzero"`
 
-	// These are set while its store is open.
+	// These fields are set while the server's store is open.
 	Lineage     raftstore.Lineage `json:"lineage,omitzero"`
 	Voter       raft.ServerID     `json:"voter,omitempty"`
 	Run         uint64            `json:"run,omitempty"`
@@ -41,7 +41,7 @@ type report struct {
 	Capacity  int64         `json:"capacity,omitempty"` // see usage.capacity; 0 if unknown
 	Growth    int64         `json:"growth,omitempty"`   // see voter.growth
 
-	// Witnessed is what it remembers of the server that asked for the report.
+	// Witnessed is what this server remembers about the one that polled it.
 	Witnessed witness `json:"witnessed,omitzero"`
 }
 
@@ -71,7 +71,8 @@ func (w *witness) observe(r *report) {
 	w.Records = max(w.Records, r.Records)
 }
 
-// provesRollback reports whether a voter once had more records than it found when it opened its store.
+// provesRollback reports whether self's disk was rolled back: a peer saw it with more records than the number found
+// when its store was opened.
 func (w *witness) provesRollback(self *report, found int64) bool {
 	if w.Run == self.Run {
 		return w.Voter == self.Voter && w.Earlier > found
@@ -106,7 +107,7 @@ func (s *Server) report() *report {
 	return r
 }
 
-// diskProblem returns what is wrong with a disk that still works.
+// diskProblem reports a disk that is slow or nearly full.
 func (v *voter) diskProblem() problem {
 	u := v.usage()
 	if limit := v.cfg.maxSyncTime(); u.SyncTime > limit {

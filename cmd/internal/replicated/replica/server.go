@@ -28,7 +28,7 @@ import (
 // Config configures a [Server]. All exported fields are required.
 type Config struct {
 	Dir     string   // directory of the shared outbox
-	Servers []string // sorted; a node that is not listed serves until it has been replaced
+	Servers []string // sorted --outbox-at; an unlisted node serves until it has been replaced
 
 	Cluster *cluster.Node
 	Mail    *unicast.Messenger
@@ -59,7 +59,7 @@ type Server struct {
 	limitedLog *ratelog.Log
 
 	started     time.Time
-	hasCaughtUp atomic.Bool // it has caught up at least once since it started
+	hasCaughtUp atomic.Bool // set once the server has caught up with a leader
 
 	ctx    context.Context
 	cancel context.CancelFunc
@@ -70,7 +70,7 @@ type Server struct {
 	problem    problem
 	closedAt   raftstore.Position // position of the files while the store is not open
 	peers      map[string]*peer
-	successor  raftstore.Lineage // a newer generation that has polled this server
+	successor  raftstore.Lineage // a newer generation, learned from an incoming poll
 	progress   progress
 	hasContact bool // a peer has responded to a poll
 }
@@ -141,9 +141,9 @@ func (s *Server) run() {
 	}
 }
 
-// runOnce acts on the current state of the files. It returns nil when they have to be examined again.
+// runOnce recovers, joins or runs the replica, depending on the files. It returns nil if it should be called again.
 func (s *Server) runOnce() (err error) {
-	s.unlock() // the directory may have been deleted
+	s.unlock() // lock again, in case the directory was deleted
 	if s.lock, err = s.dir.lock(); err != nil {
 		return err
 	}
@@ -175,7 +175,8 @@ func (s *Server) openReplica() error {
 	return s.participate(store)
 }
 
-// readPosition lets a recovery on another server compare its copy with files that this server cannot open.
+// readPosition records the position of files that are not open, so that a recovery on another server can compare
+// copies.
 func (s *Server) readPosition() {
 	var position raftstore.Position
 	if contents, _ := raftstore.Read(s.dir.path(replicaDir)); contents != nil {
@@ -218,13 +219,12 @@ func (s *Server) setLocal(local localState) {
 	s.local = local
 }
 
-// setProblem replaces the server's problem. The zero value clears it.
 func (s *Server) setProblem(p problem) {
 	s.mu.Lock()
 	isNew := p != s.problem
 	s.problem = p
 	s.mu.Unlock()
-	if isNew && p.Text != "" { // a server with a full disk meets the same problem at every retry
+	if isNew && p.Text != "" { // log only changes, because each retry may meet the same problem
 		s.limitedLog.Line(p.Text, slog.LevelError, "this outbox server has a problem", "problem", p.Text, "remedy", p.Remedy)
 	}
 }

@@ -11,7 +11,8 @@ import (
 // lets the followers measure their disks again in case those have become slow too.
 const slowDiskTimeout = 10 * time.Second
 
-// maxSyncTime returns the sync time above which a disk is slow. Elections become unreliable at the election timeout.
+// maxSyncTime returns the sync time above which a disk is slow. It is below the election timeout, at which elections
+// become unreliable.
 func (c *Config) maxSyncTime() time.Duration { return c.Timeout * 4 / 5 }
 
 func slowDiskProblem(syncTime, limit time.Duration) problem {
@@ -21,8 +22,8 @@ func slowDiskProblem(syncTime, limit time.Duration) problem {
 	}
 }
 
-// isBottleneck reports whether this server's disk is slow, and a majority could commit much faster without it. With fewer
-// fast voters, the election and every later commit would still wait for a slow disk.
+// isBottleneck reports whether this server's disk is slow, and a majority of the voters have much faster disks. Without
+// such a majority, commits would still wait for a slow disk after a handover.
 //
 // A server that reports no sync time counts as fast. It runs an older version, which never hands the leadership back.
 func (v *view) isBottleneck(limit time.Duration) bool {
@@ -46,9 +47,9 @@ func (v *voter) shouldYield(view *view) bool {
 	return time.Since(v.lastAdequate) >= slowDiskTimeout
 }
 
-// StoreLogs also answers heartbeats while Raft's main loop waits for the disk. Otherwise, a leader whose followers
-// are all slow would step down at every commit. The replies change no state, and only extend the lease, on which no
-// read depends.
+// StoreLogs stores entries, and answers heartbeats while Raft's main loop waits for the disk. Otherwise, a leader whose
+// followers are all slow would step down at every commit. The replies are safe, because they only extend the leader's
+// lease, and no read depends on that.
 func (l guardedLog) StoreLogs(entries []*raft.Log) error {
 	t := l.voter.transport
 	t.NetworkTransport.SetHeartbeatHandler(t.answerHeartbeat)
