@@ -34,8 +34,8 @@ func readState(snapshot io.Reader, saved time.Time) (state, error) {
 	return s, raftstore.ReadChunks(snapshot, func(chunk []byte) error { return s.contents.Apply(chunk) })
 }
 
-// apply applies a command entry. It skips the commit of an engine from an earlier term, which Raft accepts if the same
-// server has been elected again. That engine has not seen the changes of the leaders in between.
+// apply applies a command entry, unless its engine was opened in an earlier term. Raft accepts such an entry if the
+// same server was reelected, but that engine has missed the changes of the leaders in between.
 func (s *state) apply(e *raft.Log) (isApplied bool, err error) {
 	if len(e.Data) < termSize {
 		return false, errors.New("it is too short")
@@ -79,7 +79,7 @@ func (s *state) clone() *state { return &state{s.contents.Clone(), s.changed} }
 type stateMachine struct {
 	state
 	store   *raftstore.Store
-	running context.Context // once it is done, the state may be incomplete
+	running context.Context // once running is done, the state may be incomplete
 	fail    context.CancelCauseFunc
 
 	applied atomic.Uint64 // the index of the last command
@@ -124,7 +124,7 @@ func (m *stateMachine) Snapshot() (raft.FSMSnapshot, error) {
 
 func (m *stateMachine) Restore(snapshot io.ReadCloser) (err error) {
 	m.applied.Store(0)
-	m.state = state{} // so that the memory is not needed twice
+	m.state = state{} // release the old contents before loading the new
 	m.state, err = readState(snapshot, m.store.Snapshot().Saved)
 	if err != nil {
 		m.fail(fmt.Errorf("cannot load the snapshot: %v", err))

@@ -68,8 +68,8 @@ func (s *Server) Generation() int64 {
 	return s.local.store.Stats().Lineage.Generation
 }
 
-// Redirect returns the leader, if this server knows one, and the reason and remedy to report if the caller cannot
-// reach any leader.
+// Redirect returns the leader's name, or "" if it is unknown. reason and remedy are for the error that the client
+// reports if it reaches no leader.
 func (s *Server) Redirect() (leader, reason, remedy string) {
 	view := s.view()
 	if len(view.self.Servers) == 0 {
@@ -118,7 +118,8 @@ func (s *Server) Redirect() (leader, reason, remedy string) {
 		cmp.Or(remedy, `start the missing servers with their data, or use "parley outbox recover" if they are lost for good`)
 }
 
-// hasJustLeft reports whether a node has recently shut down gracefully. Its data is then intact, and a recovery could lose jobs.
+// hasJustLeft reports whether a node has recently shut down gracefully. Its data is then intact, so advising a recovery
+// could lose jobs.
 func (s *Server) hasJustLeft(name string) bool {
 	m, _ := s.cfg.Cluster.Member(name)
 	return m.Status == cluster.Left && time.Since(m.Since) < 5*time.Minute

@@ -21,9 +21,9 @@ import (
 // surveyBatch is how many members are polled concurrently.
 const surveyBatch = 32
 
-// findOtherOutbox asks every live member whether it hosts an outbox, or is about to create one. It records in
-// suspects the members that have not denied that. A suspect must respond even if it is later listed as failed,
-// because it may only be partitioned.
+// findOtherOutbox asks the unlisted live members whether they host an outbox, or are about to create one. It records in
+// suspects those that have not answered no. A suspect must answer even if it is later listed as failed, because it may
+// only be partitioned.
 func (s *Server) findOtherOutbox(suspects map[string]bool) problem {
 	members := slices.DeleteFunc(s.cfg.Cluster.Members(), func(m cluster.Member) bool {
 		mustRespond := m.Status == cluster.Alive || m.Status == cluster.Failed && suspects[m.Name]
@@ -63,7 +63,7 @@ func (s *Server) askForOutbox(name string) problem {
 	return problem{}
 }
 
-// SingleHost answers the polls of servers on the host of an outbox that is not replicated.
+// SingleHost runs on the host of an unreplicated outbox, and answers the polls of replica servers.
 type SingleHost struct {
 	lastClaim atomic.Pointer[time.Time]
 }

@@ -13,7 +13,7 @@ import (
 )
 
 const (
-	rpcTimeout    = 5 * time.Second // time without progress
+	rpcTimeout    = 5 * time.Second // limits the time without progress
 	idleConns     = 2               // for each peer: one for heartbeats, and one for entries
 	maxBatchBytes = 1 << 20         // a single entry may exceed it
 )
@@ -45,14 +45,14 @@ func newTransport(running, healthy context.Context, network *netconn.Network, id
 // SetHeartbeatHandler disables Raft's optional fast path, which changes the term concurrently with Raft's main loop.
 func (*transport) SetHeartbeatHandler(func(raft.RPC)) {}
 
-// AppendEntries limits a batch in bytes. It also retries for as long as the follower is down, because Raft's own backoff
-// would leave a restarted follower without entries for up to 10 s.
+// AppendEntries sends entries to a follower, limiting the batch to maxBatchBytes. It retries while the follower is
+// down, because Raft's own backoff would leave a restarted follower without entries for up to 10 s.
 func (t *transport) AppendEntries(id raft.ServerID, to raft.ServerAddress, req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
 	size := 0
 	for i, e := range req.Entries {
 		size += len(e.Data)
 		if i > 0 && size > maxBatchBytes {
-			req.Entries = req.Entries[:i] // Raft reads the follower's position from req afterwards
+			req.Entries = req.Entries[:i] // modify req in place, because Raft reads from it which entries were sent
 			break
 		}
 	}
@@ -74,8 +74,8 @@ func (t *transport) RequestPreVote(id raft.ServerID, to raft.ServerAddress, req 
 	return skipStaleConns(func() error { return t.NetworkTransport.RequestPreVote(id, to, req, resp) })
 }
 
-// skipStaleConns repeats a call until it has used a new connection. The idle ones are broken if the peer has restarted,
-// and each would cost a round of the election.
+// skipStaleConns retries a failed call until the idle connections are used up. They are broken if the peer has
+// restarted, and each would otherwise cost an election round.
 func skipStaleConns(call func() error) error {
 	for range idleConns {
 		if call() == nil {

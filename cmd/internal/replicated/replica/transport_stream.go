@@ -17,7 +17,8 @@ import (
 
 const listenerPrefix = "parley/raft/"
 
-// listenerOf includes the disk ID, because Raft does not check which voter it has reached.
+// listenerOf returns the name of a voter's listener. The name includes the disk ID, because Raft does not check which
+// voter it has reached.
 func listenerOf(id raft.ServerID) string {
 	_, disk, _ := strings.Cut(string(id), "/")
 	return listenerPrefix + disk
@@ -47,7 +48,7 @@ func (l *streamLayer) wrap(conn net.Conn, err error) (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	// A reset drops unsent data, for which the node's shutdown would otherwise wait. Raft repeats whatever is lost.
+	// Close with a reset, so that the node's shutdown does not wait for unsent data. Raft resends whatever is lost.
 	reset := friend.Of(conn.(*netconn.Conn)).Reset
 	return &stream{Conn: conn, healthy: l.healthy, reset: reset, release: context.AfterFunc(l.running, reset)}, nil
 }
@@ -58,10 +59,11 @@ type stream struct {
 	reset       func()
 	release     func() bool
 	deadline    time.Time // Raft sets one only on the connections that it dials
-	isInRequest bool      // a request has been read in part, or not answered yet
+	isInRequest bool      // a request is partly read or not yet answered
 }
 
-// Read applies a timeout within an incoming request, because Raft does not vote while it is receiving a snapshot.
+// Read applies a timeout once an incoming request has started. Raft does not vote while it is receiving a snapshot, so
+// a stalled transfer would block elections.
 func (s *stream) Read(b []byte) (int, error) {
 	if s.deadline.IsZero() {
 		var limit time.Time
@@ -73,7 +75,7 @@ func (s *stream) Read(b []byte) (int, error) {
 	}
 	n, err := s.Conn.Read(b)
 	if errors.Is(err, os.ErrDeadlineExceeded) {
-		s.reset() // Raft would try to read the rest
+		s.reset() // otherwise Raft would try to read the rest
 	}
 	return n, err
 }

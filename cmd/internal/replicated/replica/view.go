@@ -73,8 +73,8 @@ func (v *view) isCurrent(id raft.ServerID, leader *report) bool {
 	return r != nil && r.Voter == id && r.Leader == leader.Voter && r.Applied > 0 && v.lag[nodeOf(id)] == 0
 }
 
-// shortestIdle returns the time since the last change, according to the server that reports the least. After a restart,
-// that time depends on the system clock, and one clock that has jumped ahead must not expire every job.
+// shortestIdle returns the shortest time since the last change that any server reports. It takes the minimum, so that
+// one system clock that jumped ahead during a restart cannot expire every job.
 func (v *view) shortestIdle() time.Duration {
 	shortest := time.Duration(math.MaxInt64)
 	for name, r := range v.reports {

@@ -43,10 +43,10 @@ type voter struct {
 	lastAdequate time.Time   // see shouldYield
 	catchUpIndex uint64      // see hasCaughtUp
 	isServing    atomic.Bool
-	keepsLog     atomic.Bool // a follower is catching up, and would have to start again after a compaction
+	keepsLog     atomic.Bool // postpone compaction, which would make a lagging follower start over
 
 	budget   atomic.Int64 // the free disk space plus the size of the files
-	capacity atomic.Int64 // of a majority; see view.capacity
+	capacity atomic.Int64 // the size that a majority can store; see view.capacity
 	growth   atomic.Int64 // the space that the leader reserves for stored jobs
 }
 
@@ -61,7 +61,7 @@ func startVoter(cfg *Config, store *raftstore.Store, quiet *ratelog.Log) (*voter
 	rc.HeartbeatTimeout, rc.ElectionTimeout, rc.LeaderLeaseTimeout = cfg.Timeout, cfg.Timeout, cfg.Timeout
 	rc.CommitTimeout = pollInterval / 2
 	rc.MaxAppendEntries = 512
-	rc.SnapshotThreshold, rc.TrailingLogs = math.MaxUint64, math.MaxUint64 // these count entries; see maintainFiles
+	rc.SnapshotThreshold, rc.TrailingLogs = math.MaxUint64, math.MaxUint64 // disabled, because they count entries; maintainFiles compacts by size
 	rc.ShutdownOnRemove = false
 	rc.NoLegacyTelemetry = true
 
@@ -114,9 +114,8 @@ func (v *voter) adaptElectionTimeout(self *report) {
 	_ = v.raft.ReloadConfig(settings) // these values are valid
 }
 
-// guardedLog detects when the leader overwrites committed entries, which can happen only after an undetected restore
-// of another server. Raft assumes that this never happens, and would leave this server with contents that no other
-// has.
+// guardedLog detects when the leader overwrites committed entries, which happens only after an undetected restore of
+// another server. Raft does not check for that, so this server's contents would silently diverge.
 type guardedLog struct {
 	*raftstore.Store
 	voter *voter

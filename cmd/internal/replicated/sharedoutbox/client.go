@@ -15,8 +15,8 @@ import (
 	"github.com/parley-mesh/parley/internal/wiring"
 )
 
-// Client is the [Store] of an agent that forwards its calls to the host or leader. While there is none, a call
-// is retried until its context is done, and then fails with api.CodeUnavailable.
+// Client is the [Store] of an agent that forwards its calls to the outbox's single host or leader. While that node is
+// unavailable, a call is retried until its context is done, and then fails with api.CodeUnavailable.
 type Client struct {
 	servers   []string
 	finder    *leaderFinder
@@ -44,14 +44,14 @@ func (c *Client) Close() { c.finder.close() }
 
 // Put implements Store. It stores at most one job, however often it has to repeat the request.
 func (c *Client) Put(ctx context.Context, m Message, body []byte, extra wiring.PutOptions) (string, error) {
-	// JSON would silently replace invalid UTF-8.
+	// Validate here, because JSON would silently replace invalid UTF-8.
 	if err := cmp.Or(codec.ValidGroup(m.To), codec.ValidTopic(m.Topic), codec.ValidKey(m.Key)); err != nil {
 		return "", api.NewFault(api.CodeUsage, api.NotDelivered, fmt.Sprintf("the job was not stored (%s): %v", api.NotDelivered, err), err)
 	}
 	put := c.session.begin()
 	defer c.session.finish(put)
 	if extra.OnQueued != nil {
-		extra.OnQueued() // the jobs of a group are unordered
+		extra.OnQueued() // call it immediately, because the jobs of a group are unordered
 	}
 	r, err := c.call(ctx, &request{Op: opPut, Message: m, PlainKey: extra.PlainKey, Put: put, payload: payload{codec.HeadersFrom(ctx), body}})
 	return r.ID, err
@@ -102,7 +102,7 @@ func (c *Client) Counts(ctx context.Context) ([]api.OutboxCount, error) {
 
 // List implements Store.
 func (c *Client) List(ctx context.Context, q ListQuery) (Page, error) {
-	// A listing has no deadline, because it may be long. Without this check, an absent host would look like a hang.
+	// Ping first. A listing has no overall deadline, so an absent host would otherwise look like a hang.
 	if q.Cursor == (Cursor{}) {
 		if err := c.ping(ctx); err != nil {
 			return Page{}, err
@@ -128,8 +128,8 @@ func (c *Client) ping(ctx context.Context) error {
 	return err
 }
 
-// probe asks one server whether it is serving the outbox. previous is the duration of its last probe. A leader replies
-// only after a commit, so one whose disks are slow gets more time.
+// probe asks one server whether it is serving the outbox. Its timeout grows with previous, the duration of the last
+// probe, because a leader replies only after a commit and may have slow disks.
 func (c *Client) probe(ctx context.Context, host string, previous time.Duration) (*reply, error) {
 	const maxSlowdown = 4
 	usual := c.responseTime()
@@ -157,7 +157,7 @@ type putSession struct {
 
 	mu    sync.Mutex
 	last  uint64
-	floor uint64 // the lowest open number, or last+1
+	floor uint64 // the lowest number of an unfinished Put, or last+1
 	open  map[uint64]bool
 }
 

@@ -37,7 +37,7 @@ func (c *Client) call(ctx context.Context, req *request) (*reply, error) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, maxCallTime)
 	defer cancel()
-	// A call that cannot be repeated must not go to a leader that has already failed.
+	// This call cannot be repeated, so first check that the leader is still there.
 	if !req.isIdempotent() && c.finder.hasChoice() {
 		if _, err := c.call(ctx, &request{Op: opPing}); err != nil && ctx.Err() != nil {
 			return new(reply), c.explain(req, failure{cause: c.finder.explain(), interrupted: ctx.Err() == context.Canceled})
@@ -51,14 +51,14 @@ func (c *Client) call(ctx context.Context, req *request) (*reply, error) {
 			return r, nil
 		}
 		failed.mayHaveRun = failed.mayHaveRun || mayHaveRun(req, err)
-		if failed.cause == nil || ctx.Err() == nil { // an attempt that the deadline cut short explains nothing
+		if failed.cause == nil || ctx.Err() == nil { // prefer an earlier error to one that the deadline caused
 			failed.cause = err
 		}
 		isSafe := req.isIdempotent() || !failed.mayHaveRun
 		if !isSafe || !isTransient(err) || !backoff.Sleep(ctx) {
 			failed.interrupted = ctx.Err() == context.Canceled
 			if isSafe && isTransient(err) && c.finder.hasChoice() {
-				failed.cause = c.finder.explain() // the other servers know more than one failed attempt shows
+				failed.cause = c.finder.explain() // the probes of all servers give a better explanation
 			}
 			return new(reply), c.explain(req, failed)
 		}
@@ -82,7 +82,7 @@ func (c *Client) attempt(ctx context.Context, frame []byte) (*reply, error) {
 	return r, err
 }
 
-// exchange returns the reply of host, if there is one, and the error in it.
+// exchange sends frame to host, and returns its reply. A redirect or fault in the reply is also returned as the error.
 func (c *Client) exchange(ctx context.Context, host string, frame []byte) (*reply, error) {
 	answer, err := c.transport.RequestReserved(ctx, host, protocol.TopicSharedOutbox, frame)
 	if err != nil {
@@ -109,7 +109,7 @@ func mayHaveRun(req *request, err error) bool {
 		return false
 	}
 	if fault, ok := errors.AsType[*api.Fault](err); ok {
-		// Only the fault of a Put has an outcome. Any other call may have been interrupted during its commit.
+		// Only a Put's fault has an outcome. For other calls, CodeUnavailable may mean an interrupted commit.
 		return fault.Outcome == api.Unknown || req.Op != opPut && fault.Code == api.CodeUnavailable
 	}
 	failure, ok := errors.AsType[*unicast.Error](err)
@@ -129,8 +129,8 @@ func isTransient(err error) bool {
 	return ok && failure.Outcome != unicast.Handled && !errors.Is(err, unicast.ErrClosed) && !errors.As(err, new(*codec.LimitError))
 }
 
-// explain returns the fault of a call. Its outcome covers all attempts: a rejection proves nothing about an earlier
-// attempt whose reply was lost.
+// explain returns the fault of a failed call. The fault's outcome covers all attempts, because one whose reply was lost
+// may have succeeded even if a later one was rejected.
 func (c *Client) explain(req *request, failed failure) *api.Fault {
 	outcome := ""
 	if failed.mayHaveRun && req.changesOutbox() {
@@ -156,7 +156,7 @@ func (c *Client) explain(req *request, failed failure) *api.Fault {
 	if req.Op == opPut && outcome == api.Unknown {
 		next = api.Advise("%s. A job that is resent with the same %s is stored only once", next, api.OptionKey)
 	}
-	// The cause is not wrapped, or the host's absence would be mistaken for that of the job's receiver.
+	// Do not wrap the cause. Callers would mistake the host's absence for that of the job's receiver.
 	return api.Explain(code, outcome, describe(req, outcome)+": "+where+": "+why, next, nil)
 }
 
@@ -187,7 +187,7 @@ func diagnose(failed failure, outboxAt string) (code api.Code, why string, next 
 		code, next = api.CodeTooLarge, api.Advise("send a smaller job")
 	case errors.Is(err, unicast.ErrNoListener):
 		why, next = "that node does not host one", api.Advise("restart it with --outbox-at %s, after upgrading it if necessary", outboxAt)
-	case refusal.Node != "": // the host may be healthy
+	case refusal.Node != "": // a peer rejects this node, so the host may be healthy
 		why, next = "this node cannot reach it, and "+refusal.Node+" "+refusal.Reason, api.Advise("%s", refusal.Remedy)
 	case errors.Is(err, wiring.ErrPartialView):
 		why, next = wiring.WhyPartial(err), api.Advise("check this machine's network and the members")

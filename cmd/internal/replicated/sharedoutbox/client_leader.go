@@ -28,7 +28,7 @@ const (
 
 var errLeaderChanged = errors.New("another server became the leader")
 
-// route leads to the node that serves the outbox.
+// route identifies the node that serves the outbox.
 type route struct {
 	host string
 
@@ -53,7 +53,7 @@ type leaderFinder struct {
 	servers    map[string]*probeState
 	route      *route
 	lostAt     time.Time // when route stopped working; zero while it works
-	generation int64     // of the last leader
+	generation int64     // the outbox generation that last served a call
 	found      await.Notifier
 }
 
@@ -99,8 +99,8 @@ func (f *leaderFinder) isServer(name string) bool {
 	return f.servers[name] != nil
 }
 
-// hasChoice reports whether more than one server is known. An agent that still names a single host learns of the others
-// from its redirects.
+// hasChoice reports whether more than one server is known. Even with a single host in --outbox-at, redirects can reveal
+// others.
 func (f *leaderFinder) hasChoice() bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -183,7 +183,8 @@ func (f *leaderFinder) learnLocked(err error) {
 	}
 }
 
-// probeAll starts the probes that are due. Their rate does not depend on the number of calls, and falls during an outage.
+// probeAll starts the probes that are due. Probes are rate-limited per server, and become less frequent as an outage
+// continues.
 func (f *leaderFinder) probeAll() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -221,8 +222,9 @@ func (f *leaderFinder) probe(name string, p *probeState) {
 	f.found.Notify()
 }
 
-// acceptsSingleHostLocked reports whether a listed node may serve without replication. That is correct while a single
-// host is being expanded to three servers, but not for a server that was rebuilt with an outdated flag.
+// acceptsSingleHostLocked reports whether the client may use a listed node that serves an unreplicated outbox. That is
+// allowed while a single host is being expanded to three servers, but not once any server has shown a replicated
+// outbox.
 func (f *leaderFinder) acceptsSingleHostLocked() bool {
 	return f.generation == 0 && !slices.ContainsFunc(slices.Collect(maps.Values(f.servers)), func(p *probeState) bool {
 		return p.reply == nil && p.err == nil || p.reply != nil && p.reply.Generation != 0
