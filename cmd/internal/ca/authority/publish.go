@@ -24,7 +24,7 @@ const (
 	stateAway   = "away"
 )
 
-// Outcome reports how far a charter has been distributed. The charter is always saved in the CA directory.
+// Outcome reports how far a charter has been distributed. An unpublished change stays pending in the CA directory.
 type Outcome struct {
 	Unpublished error          // why no node is known to have the charter
 	Nodes       []api.NodeList // the members that should have the charter

@@ -61,7 +61,7 @@ func (s *Server) recover() error {
 		return nil
 	}
 
-	// Using the time gives two recoveries from the same backup different generations.
+	// Use the time, so that the later of two recoveries from the same backup wins.
 	generation := max(c.lineage.Generation+1, time.Now().UnixNano())
 	lineage := raftstore.Lineage{ID: c.lineage.ID, Generation: generation, Former: union(c.lineage.Former, c.Servers)}
 	if err := s.create(lineage, &c.state); err != nil {

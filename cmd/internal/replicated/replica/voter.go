@@ -61,7 +61,8 @@ func startVoter(cfg *Config, store *raftstore.Store, quiet *ratelog.Log) (*voter
 	rc.HeartbeatTimeout, rc.ElectionTimeout, rc.LeaderLeaseTimeout = cfg.Timeout, cfg.Timeout, cfg.Timeout
 	rc.CommitTimeout = pollInterval / 2
 	rc.MaxAppendEntries = 512
-	rc.SnapshotThreshold, rc.TrailingLogs = math.MaxUint64, math.MaxUint64 // disabled, because they count entries; maintainFiles compacts by size
+	// Disable Raft's compaction, which counts entries. maintainFiles compacts by size.
+	rc.SnapshotThreshold, rc.TrailingLogs = math.MaxUint64, math.MaxUint64
 	rc.ShutdownOnRemove = false
 	rc.NoLegacyTelemetry = true
 

@@ -61,7 +61,7 @@ func (c *Client) onJobChanged(_ context.Context, from string, id []byte) ([]byte
 	return nil, nil
 }
 
-// waiters tracks the calls that are waiting for jobs. The agent's servers limit their number.
+// waiters tracks the calls that are waiting for jobs. It has no limit, because the agent limits concurrent calls.
 type waiters struct {
 	mu    sync.Mutex
 	byJob map[string]*jobWaiters

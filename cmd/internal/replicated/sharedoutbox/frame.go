@@ -52,13 +52,12 @@ type request struct {
 	payload
 }
 
-// changesOutbox reports whether the outcome of r matters to its caller.
 func (r *request) changesOutbox() bool {
 	return r.Op == opPut || r.Action != "" || !r.isIdempotent()
 }
 
-// isIdempotent reports whether r may be repeated after the host may have executed it. A second retry could run a job
-// again that has failed in the meantime, and a second removal would report that there is no such job.
+// isIdempotent reports whether r is safe to repeat if its reply was lost. Repeating a retry could rerun a job that has
+// failed again, and repeating a removal would report a missing job.
 func (r *request) isIdempotent() bool {
 	return r.Op != opRetry && r.Op != opRemove && r.Action != api.JobRetry
 }
@@ -67,7 +66,7 @@ type reply struct {
 	// Fault is set if the call failed. With api.CodeUnavailable, the node is not serving the outbox at the moment.
 	Fault *api.Fault `json:"fault,omitempty"`
 
-	// These are set by the servers of a replicated outbox. The generation changes when it is created or recovered.
+	// These are set by the servers of a replicated outbox. Generation changes when the outbox is created or recovered.
 	Redirect   *redirect `json:"redirect,omitempty"`
 	Generation int64     `json:"generation,omitempty"`
 
@@ -85,7 +84,7 @@ type reply struct {
 // redirect means that a call had no effect, because the server is not the leader.
 type redirect struct {
 	Leader string `json:"leader,omitempty"`
-	Reason string `json:"reason"` // for a caller that finds no leader
+	Reason string `json:"reason"` // shown if the caller finds no leader
 	Remedy string `json:"remedy"`
 }
 
@@ -107,7 +106,7 @@ func encodeFrame(head any, p payload) ([]byte, error) {
 
 var errTruncated = errors.New("the frame is truncated")
 
-// splitFrame returns the parts of a frame, which alias it.
+// splitFrame returns the parts of frame without copying them.
 func splitFrame(frame []byte) (head []byte, p payload, err error) {
 	if len(frame) < framePrefix {
 		return nil, p, errTruncated

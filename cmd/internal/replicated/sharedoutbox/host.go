@@ -23,8 +23,8 @@ type Policy interface {
 
 // Host serves a Store to other agents.
 //
-// Rights belong to topics, not to the agent that stored a job: an agent that may store jobs on a topic may also read,
-// cancel and retry all of them. Job IDs are not secret.
+// Permissions are per topic, not per job. An agent that may store jobs on a topic may also read, cancel and retry all
+// jobs on that topic. Job IDs are not secret.
 type Host struct {
 	store    Store
 	policy   Policy
@@ -56,7 +56,7 @@ func (h *Host) answer(ctx context.Context, from string, frame []byte) ([]byte, e
 	return encodeFrame(&r, r.payload)
 }
 
-// respond executes the request in frame. If that is refused before it is parsed, the returned request is nil.
+// respond executes the request in frame. The returned request is nil if it was refused without being parsed.
 func (h *Host) respond(ctx context.Context, from string, frame []byte) (*request, reply, error) {
 	if !h.policy.AllowsSome(ctx, api.KindOutbox) {
 		return nil, reply{Fault: forbidden(from, api.KindOutbox, "any topic")}, nil
@@ -70,7 +70,8 @@ func (h *Host) respond(ctx context.Context, from string, frame []byte) (*request
 	if !ok {
 		return req, r, err
 	}
-	if fault.Code == api.CodeUnreachable || fault.Code == api.CodeCanceled { // the caller would blame its own agent
+	// Change these codes, because the caller would take them to be about its own agent.
+	if fault.Code == api.CodeUnreachable || fault.Code == api.CodeCanceled {
 		fault = api.Explain(api.CodeUnavailable, fault.Outcome, cmp.Or(fault.Reason, fault.Message), api.Advise("try again when that node is back in service"), nil)
 	}
 	return req, reply{Fault: fault}, nil
@@ -105,7 +106,6 @@ func (h *Host) put(ctx context.Context, from string, req *request) (string, erro
 	return h.store.Put(codec.WithHeaders(ctx, req.headers), req.Message, req.body, extra)
 }
 
-// executeOnJob executes a request that has the ID of a job.
 func (h *Host) executeOnJob(ctx context.Context, from string, req *request) (r reply, err error) {
 	job, err := h.store.Job(ctx, api.JobCall{ID: req.ID})
 	if err != nil {
@@ -155,7 +155,7 @@ func (h *Host) counts(ctx context.Context) ([]api.OutboxCount, error) {
 	counts, err := h.store.Counts(ctx)
 	if !h.seesAllTopics(ctx) {
 		for i := range counts {
-			counts[i].Why = "" // it may be the error of any job
+			counts[i].Why = "" // it may quote a job on a topic that the caller may not see
 		}
 	}
 	return counts, err
@@ -172,13 +172,14 @@ func (h *Host) list(ctx context.Context, q ListQuery) (Page, error) {
 	return page, err
 }
 
-// seesAllTopics relies on the fact that only a lone wildcard matches the empty topic.
+// seesAllTopics reports whether the caller may use every topic. Only the pattern "*" matches the empty topic.
 func (h *Host) seesAllTopics(ctx context.Context) bool {
 	return h.policy.Allows(ctx, api.KindOutbox, "")
 }
 
-// redact removes a worker's suggestions of similar topics from why, unless the caller may see all topics, because the
-// worker chose them according to the host's rights. plain is why without the suggestions, or empty if it has none.
+// redact returns why, or plain if the caller may not see all topics. why may include a worker's suggestions of similar
+// topics, which were filtered by the host's rights rather than the caller's. plain omits them, and is empty if there
+// are none.
 func (h *Host) redact(ctx context.Context, why, plain string) string {
 	if plain == "" || h.seesAllTopics(ctx) {
 		return why

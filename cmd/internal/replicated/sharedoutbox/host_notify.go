@@ -10,11 +10,10 @@ import (
 )
 
 const (
-	maxWatches = 16384       // further clients rely on polling
-	watchTime  = time.Minute // then the client is notified, and renews the watch if it is still waiting
+	maxWatches = 16384       // beyond this, clients rely on polling
+	watchTime  = time.Minute // when a watch expires, the client is notified and may renew it
 )
 
-// notifier notifies clients when the jobs that they wait for have finished.
 type notifier struct {
 	store     Store
 	transport Transport

@@ -34,8 +34,8 @@ func (h *ReplicatedHost) Serve(replica Replica) error {
 	return h.Transport.Reserve(protocol.TopicSharedOutbox, h.answer)
 }
 
-// Lead serves store until stop is called. confirm must return nil only if this server was still the leader at some time
-// during that call.
+// Lead serves store until stop is called. confirm must return nil only if this server was the leader at some point
+// while confirm ran.
 func (h *ReplicatedHost) Lead(store Store, confirm func(context.Context) error) (stop func()) {
 	host := newHost(store, h.Transport, h.Policy)
 	h.term.Store(&leaderTerm{host, confirm})
@@ -74,8 +74,9 @@ func (h *ReplicatedHost) respond(ctx context.Context, from string, frame []byte)
 	return r, err
 }
 
-// mayBeStale reports whether r could be wrong if this leader has been replaced without noticing. A change is
-// confirmed by its own commit, and a job that is done stays done. req is nil only if the request was refused.
+// mayBeStale reports whether r could be outdated if this server has unknowingly lost the leadership. Replies to changes
+// cannot be, because the commit proves leadership. Nor can a done job, whose state is final. req may be nil if r has a
+// fault.
 func mayBeStale(req *request, r *reply) bool {
 	if r.Fault != nil {
 		return r.Fault.Code == api.CodeNoMessage
@@ -87,7 +88,7 @@ func (h *ReplicatedHost) redirect() reply {
 	leader, reason, remedy := h.replica.Redirect()
 	return reply{
 		Redirect: &redirect{Leader: leader, Reason: reason, Remedy: remedy},
-		// An agent that does not know redirects must not mistake the reply for a success.
+		// Older agents ignore Redirect, and need a fault to see that the call failed.
 		Fault: api.Explain(api.CodeUnavailable, "", "that node is not the leader of the replicated outbox", api.Advise("upgrade this agent"), nil),
 	}
 }
