@@ -46,7 +46,7 @@ func TestStolenIssuerAdmitsNobody(t *testing.T) {
 }
 
 func TestRevocationDoesNotDependOnTheClock(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) { // all within one millisecond
+	synctest.Test(t, func(t *testing.T) { // simulated time stands still, so all steps happen in the same millisecond
 		w := newTestCluster(t)
 		stolen, _ := w.admit(w.invite("laptop", false), "laptop")
 		unaware := w.editor.State()

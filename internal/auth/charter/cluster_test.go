@@ -118,7 +118,6 @@ func drawFrom[T any](t *rapid.T, label string, values ...T) T {
 	return values[rapid.IntRange(0, len(values)-1).Draw(t, label)]
 }
 
-// failer is the part that testing.T and rapid.T have in common.
 type failer interface {
 	Helper()
 	Errorf(format string, args ...any)

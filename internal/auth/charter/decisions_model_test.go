@@ -10,7 +10,7 @@ import (
 // ledger is the model of one CA whose decisions reach all nodes immediately. It has no stamps and no signatures.
 // decisions_test.go compares it with the real Editor and State.
 type ledger struct {
-	grants       []*ledgerGrant // the oldest first
+	grants       []*ledgerGrant // oldest first
 	revokedNames map[string]bool
 	serials      []string
 }
@@ -20,7 +20,7 @@ type ledgerGrant struct {
 	id           ID
 	made, until  time.Time
 	nodes        []*ledgerNode
-	revokedNames map[string]bool // since the grant was made
+	revokedNames map[string]bool // names revoked since the grant was made
 	grantStatus
 }
 
@@ -55,7 +55,7 @@ func (l *ledger) nodes() (all []*ledgerNode) {
 	return all
 }
 
-// latest returns the latest grant for a name that is not revoked and meets the condition, or nil.
+// latest returns the newest unrevoked grant that is for name and satisfies meets, or nil.
 func (l *ledger) latest(name string, meets func(*ledgerGrant) bool) *ledgerGrant {
 	for _, g := range slices.Backward(l.grants) {
 		if g.Name == name && !g.isRevoked() && meets(g) {
@@ -65,7 +65,7 @@ func (l *ledger) latest(name string, meets func(*ledgerGrant) bool) *ledgerGrant
 	return nil
 }
 
-// owner returns the grant that represents a single name, or nil.
+// owner returns the grant that name currently belongs to, or nil. A pattern has no owner.
 func (l *ledger) owner(name string) *ledgerGrant {
 	if used := l.latest(name, (*ledgerGrant).isUsed); used != nil && !used.isContested() {
 		return used
@@ -124,7 +124,7 @@ func (l *ledger) obstacles(g *ledgerGrant, name string) (reasons []error) {
 
 func (l *ledger) isActiveIssuer(n *ledgerNode) bool { return n.grant.isIssuer && l.verdict(n) == nil }
 
-// entry returns the line of State.List for a grant, without its tags and its start.
+// entry returns the Entry that State.List should report for g, without tags or start time.
 func (g *ledgerGrant) entry() Entry {
 	e := Entry{Name: g.Name, Grant: g.id, Issuer: g.isIssuer, Condition: Invited, Until: g.until}
 	switch {
@@ -140,7 +140,7 @@ func (g *ledgerGrant) entry() Entry {
 	return e
 }
 
-// entries returns the lines of State.List for a name or a pattern.
+// entries returns the entries that State.List should report for a name or pattern.
 func (l *ledger) entries(name string) (entries []Entry) {
 	for _, g := range l.grants {
 		if g.Name == name && !g.isRevoked() && (IsPattern(name) || l.owner(name) == g) {
@@ -153,7 +153,7 @@ func (l *ledger) entries(name string) (entries []Entry) {
 	return entries
 }
 
-// changesSince returns the changes of the grants, given copies of them from before a decision.
+// changesSince returns the differences between the current grants and the earlier copies in before.
 func (l *ledger) changesSince(before []ledgerGrant) (changes []Change) {
 	for i, g := range l.grants {
 		note := func(kind ChangeKind, applies bool) {

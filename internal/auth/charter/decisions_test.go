@@ -11,7 +11,7 @@ import (
 	"pgregory.net/rapid"
 )
 
-// decidedNames are the names that the CA decides about, sorted. The pattern covers the first and the third.
+// decidedNames lists the names that the test uses, sorted. The pattern "a*" matches "a" and "a1".
 var decidedNames = []string{"a", "a*", "a1", "b"}
 
 // decisionMachine applies each action to both the real CA and the ledger.

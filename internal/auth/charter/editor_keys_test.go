@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// enrolledFleet returns a cluster whose CA has just learned that all devices of a large charter have enrolled. It
-// also returns the invitation and certificate of the device whose key is listed last.
+// enrolledFleet returns a cluster with a large charter, whose CA has just learned that all devices have enrolled. It
+// also returns the invitation and certificate of the device whose key the CA will add to the charter last.
 func enrolledFleet(t *testing.T) (*testCluster, Invitation, *NodeCert) {
 	w := newTestCluster(t)
 	applications := w.inviteFleet(smallCharter)

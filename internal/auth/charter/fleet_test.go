@@ -26,7 +26,7 @@ func (w *testCluster) inviteFleet(devices int) (applications []*NodeCert) {
 	return applications
 }
 
-// issueAll returns the register's entries for the applications.
+// issueAll issues a certificate for each application and returns them in one bundle.
 func (w *testCluster) issueAll(applications []*NodeCert) (register Bundle) {
 	for _, a := range applications {
 		register.NodeCerts = append(register.NodeCerts, must(w.editor.State().Issue(a, w.host, time.Now())).Bytes())
@@ -34,7 +34,7 @@ func (w *testCluster) issueAll(applications []*NodeCert) (register Bundle) {
 	return register
 }
 
-// openStore opens the store of the town's issuer.
+// openStore opens a store in dir for the issuer "host".
 func (w *testCluster) openStore(dir string) *Store {
 	return NewStore(idleOwner{}, dir, Self{Cluster: "shop", Name: "host", Key: w.host, Anchors: []*x509.Certificate{w.authority.Certificate}})
 }
@@ -82,7 +82,7 @@ func TestOversizedCharterIsRefusedWithItsLimit(t *testing.T) {
 	}
 }
 
-// BenchmarkLeafWithNamedFleet measures the charter at a leaf, once it lists the keys of 10,000 devices.
+// BenchmarkLeafWithNamedFleet measures what a leaf downloads and keeps in memory for a charter with 10,000 device keys.
 func BenchmarkLeafWithNamedFleet(b *testing.B) {
 	heap := func() float64 {
 		var stats runtime.MemStats
@@ -125,7 +125,7 @@ func BenchmarkNamedEnrollment(b *testing.B) {
 							for n := next.Add(1); n <= measured; n = next.Add(1) {
 								_, _, err := store.Issue(applications[n-1])
 								check(err)
-								store.State().Essentials(nil) // for the answer
+								store.State().Essentials(nil) // an issuer includes these in its response
 							}
 						})
 					}
