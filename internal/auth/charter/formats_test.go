@@ -101,7 +101,8 @@ func FuzzPass(f *testing.F) {
 	})
 }
 
-// FuzzBundle also signs its input as a charter, since no mutation gets past the signature.
+// FuzzBundle parses its input as a bundle. It also signs the input as a charter, because a mutated bundle never passes
+// the signature check.
 func FuzzBundle(f *testing.F) {
 	other, w := newTestCluster(f), newTestCluster(f)
 	p, _ := other.admit(other.invite("alice", true), "alice")

@@ -100,7 +100,7 @@ func factsOf(charters ...*Charter) facts {
 
 func jsonOf(value any) string { return string(must(json.Marshal(value))) }
 
-// snapshotOf returns all contents of a state as text, to show that nothing has modified them in place.
+// snapshotOf serializes a state, so that a test can detect in-place modification.
 func snapshotOf(s *State) string {
 	return jsonOf([]any{s.charter, s.MissingFrom(nil), s.history.encode()})
 }
@@ -172,7 +172,7 @@ func TestNodesKeepTheSameEditionsInAnyOrder(t *testing.T) {
 	})
 }
 
-// successorOf returns an editor for a new CA to which the CA of d has handed over.
+// successorOf makes d's CA hand over to a new CA, and returns the new CA's editor.
 func successorOf(d *Editor) *Editor {
 	next := NewEditor(d.authority)
 	next.handovers = d.handovers

@@ -14,7 +14,7 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
-// model has three copies of a CA and three nodes. Documents between them are lost, repeated and split.
+// model simulates three copies of a CA and three nodes. The bundles that they exchange may be lost, repeated or split.
 type model struct {
 	*testCluster
 	rnd       *rand.Rand
@@ -100,7 +100,8 @@ func (m *model) expectRestrictionForEachRejection(before, after *State) {
 		return
 	}
 	for _, p := range m.genuine {
-		// Package trust registers the certificate of a peer when it connects.
+		// An unregistered certificate has no open connection, because package trust registers a peer's certificate when
+		// the peer connects.
 		rejection := after.checkStanding(p)
 		if rejection == nil || before.checkStanding(p) != nil || before.IsUnregistered(p) {
 			continue
@@ -111,7 +112,8 @@ func (m *model) expectRestrictionForEachRejection(before, after *State) {
 	}
 }
 
-// expectEssentialsSuffice checks that a leaf, which lacks most of the register, judges certificates as a member does.
+// expectEssentialsSuffice checks that a leaf, which has only the essential register entries, accepts the same
+// certificates as a member.
 func (m *model) expectEssentialsSuffice() {
 	member := m.nodes[0]
 	leaf := m.node(member.Essentials(nil))
@@ -143,8 +145,9 @@ func (m *model) heal() {
 			m.nodes[n] = merged(m.nodes[n], Bundle{Secrets: b.Secrets})
 		}
 	}
-	// A register drops an entry whose issuer no longer counts, for example after a dismissal. If a later edition makes
-	// the certificate valid again, the entry returns only when its node connects, as in package trust.
+	// A register drops an entry whose issuer is no longer valid, for example after a dismissal. If a later edition
+	// makes the certificate valid again, package trust restores the entry when its node connects. Simulate those
+	// connections.
 	var presented Bundle
 	for _, p := range m.genuine {
 		if m.nodes[0].IsUnregistered(p) {

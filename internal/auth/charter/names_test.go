@@ -35,7 +35,7 @@ func TestUnusedInvitationEvictsNobody(t *testing.T) {
 				time.Sleep(time.Minute)
 				_, later := inviteAt(outdated, "db1")
 
-				// The register may or may not contain the holder.
+				// The holder stays valid whether or not the register contains it.
 				s := w.node(w.editor.State().MissingFrom(nil), later)
 				for _, s := range []*State{s, merged(s, entry(holder))} {
 					w.expect(s, holder, nil)
@@ -86,7 +86,7 @@ func TestLaterInvitationWinsOnceItIsUsed(t *testing.T) {
 				if after.Restrictions() == before.Restrictions() {
 					t.Error("the connections of the earlier node are not checked again")
 				}
-				// A command fetches only the essentials.
+				// A CLI command, which fetches only the essential entries, must reach the same result.
 				for _, s := range []*State{after, w.node(after.Essentials(nil))} {
 					w.expect(s, earlier, ErrSuperseded)
 					w.expect(s, later, nil)
@@ -98,7 +98,7 @@ func TestLaterInvitationWinsOnceItIsUsed(t *testing.T) {
 
 func TestSupersededNodeLosesTheGossipKey(t *testing.T) {
 	w := newTestCluster(t)
-	earlier, _ := w.admit(w.invite("db1", false), "db1") // the CA does not learn of this in time
+	earlier, _ := w.admit(w.invite("db1", false), "db1") // the CA issues the next invitation without knowing of this admission
 	later, _ := w.admit(w.invite("db1", false), "db1")
 	before := w.editor.State().GossipKey()
 	check(w.editor.Merge(Bundle{NodeCerts: [][]byte{earlier.Bytes(), later.Bytes()}}.Encode()))
@@ -134,7 +134,7 @@ func TestWithdrawalBlocksOnlyNewNodes(t *testing.T) {
 	}
 }
 
-// SECURITY.md states this limit.
+// SECURITY.md documents this limitation.
 func TestStolenIssuerHonoursAWithdrawnPatternUntilItIsRevoked(t *testing.T) {
 	w := newTestCluster(t)
 	pattern, single := w.invite("w-*", false), w.invite("bob", false)
@@ -179,7 +179,8 @@ func TestIntroductionHasOnlyOneGrant(t *testing.T) {
 	}
 }
 
-// Two copies of the CA invite the issuer "b". The earlier one admits a node before it learns of the later one.
+// Two copies of the CA each invite an issuer named "b", and the first "b" admits a node before it learns of the second.
+// Nodes must agree on the register whichever entry they receive first.
 func TestRegisterDoesNotDependOnOrder(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newTestCluster(t)

@@ -28,7 +28,8 @@ func TestDecisionAboutTheClusterIsPendingUntilItIsPublished(t *testing.T) {
 	}
 }
 
-// An outdated copy of the CA makes decisions offline, and then learns what the cluster has.
+// An outdated copy of the CA issues an invitation offline and then merges the cluster's state. It must drop the
+// invitation only if it is unused and a node already has the name.
 func TestOnlyUnusedInvitationsForNamesInUseAreDropped(t *testing.T) {
 	checkProperty(t, 60, func(t *rapid.T) {
 		w := newTestCluster(t)

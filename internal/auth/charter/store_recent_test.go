@@ -9,7 +9,7 @@ import (
 	"time"
 )
 
-// issuerOfFleet returns the store of an issuer with a large charter, its FileTrust, and the devices' applications.
+// issuerOfFleet returns an issuer's store, the path of its FileTrust file, and an application for each invited device.
 func issuerOfFleet(t *testing.T, devices int) (w *testCluster, store *Store, path string, applications []*NodeCert) {
 	w, dir := newTestCluster(t), t.TempDir()
 	applications = w.inviteFleet(devices)
@@ -23,7 +23,7 @@ func enroll(store *Store, application *NodeCert) *NodeCert {
 	return must(cert, err)
 }
 
-// expectStored checks what a restarted process would load.
+// expectStored checks the number of registered nodes that a restarted process would load.
 func (w *testCluster) expectStored(path string, registered int) {
 	w.t.Helper()
 	stored := must(ReadStored(filepath.Dir(path)))

@@ -45,7 +45,7 @@ func TestRestartLosesNothingThatAnyProcessHasStored(t *testing.T) {
 		path := filepath.Join(dir, FileTrust)
 		processes := []*Store{w.openStore(dir), w.openStore(dir)}
 		must(processes[0].Merge(w.editor.State().MissingFrom(nil)))
-		want := w.openStore(dir) // the model gets every change, and uses no files
+		want := w.openStore(dir) // the reference store receives every change and keeps it only in memory
 		check(want.Import(processes[0].Export()))
 		want.files.paths = nil
 
