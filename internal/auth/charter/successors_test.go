@@ -34,7 +34,7 @@ func TestConnectionContinuesOnlyWithALaterCertificateOfTheSameNode(t *testing.T)
 				}
 			})
 			if isRegistered {
-				_ = h.Import(entry(p).Encode()) // it rejects other names and tags
+				_ = h.Import(entry(p).Encode()) // fails if the name or tags differ
 			} else {
 				h.NoteValid(p.Name, must(x509.ParseCertificate(p.DER())))
 			}

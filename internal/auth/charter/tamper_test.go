@@ -19,14 +19,12 @@ func drawSigner(t *rapid.T) crypto.Signer {
 	return newKey()
 }
 
-// flipBit returns a copy of b that differs in one bit.
 func flipBit(t *rapid.T, b []byte) []byte {
 	b = slices.Clone(b)
 	b[rapid.IntRange(0, len(b)-1).Draw(t, "byte")] ^= 1 << rapid.IntRange(0, 7).Draw(t, "bit")
 	return b
 }
 
-// wantNoEffect merges a bundle, checks that it has no effect, and returns the error.
 func wantNoEffect(t *rapid.T, s *State, b Bundle) error {
 	t.Helper()
 	before := snapshotOf(s)

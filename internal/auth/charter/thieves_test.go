@@ -50,14 +50,15 @@ func TestFloodOfCertificatesIsNotVerified(t *testing.T) {
 		t.Errorf("%d renewals of one node were verified and forwarded, want 1", len(added.NodeCerts))
 	}
 
-	// A spent invitation signs any number of keys. A bad signature shows whether they are checked.
+	// A used invitation can sign any number of keys, so Merge must skip them unverified. Verifying this bad signature
+	// would return an error.
 	spent := forge(*second, w.host, func(p *NodeCert) { p.admission = alice.admission })
 	if next, _, err := s.Merge(Bundle{NodeCerts: slices.Repeat([][]byte{spent.Bytes()}, flood)}); next != s || err != nil {
 		t.Errorf("certificates that cannot count were verified: %v", err)
 	}
 }
 
-// The following tests pin limits that SECURITY.md states.
+// This test and the following ones record limitations that SECURITY.md documents.
 
 func TestUnreportedUseOfAnInvitationLocksOutItsNode(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

@@ -11,7 +11,7 @@ import (
 	"github.com/parley-mesh/parley/internal/await"
 )
 
-// watchedGate returns a gate whose clocks the test can make jump once.
+// watchedGate returns a gate and an offset that the test can set to make the gate's clocks jump.
 func watchedGate(t *testing.T) (*Gate, *atomic.Pointer[reading]) {
 	g, jump, start := New(), new(atomic.Pointer[reading]), time.Now()
 	jump.Store(new(reading))

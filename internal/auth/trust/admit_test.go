@@ -55,7 +55,8 @@ func TestUnknownCallerBringsTheLargestCharter(t *testing.T) {
 	}
 }
 
-// call opens a greeting to a node. The channel receives the result of Admit after the node closes the connection.
+// call connects to a node with the greeting protocol. The Go channel receives Admit's result once the node has finished
+// serving the connection.
 func call(t *testing.T, own *tls.Config, to *stub) (channel, <-chan error) {
 	near, far := net.Pipe()
 	t.Cleanup(func() { _ = near.Close() })
@@ -80,7 +81,7 @@ func call(t *testing.T, own *tls.Config, to *stub) (channel, <-chan error) {
 	return channel{conn: tls.Client(near, unchecked(own))}, admitted
 }
 
-// nonMembers returns a server, and the credentials of each kind of caller that may send it an offer.
+// nonMembers returns a server, and TLS configurations for two callers that are not members but may send it a charter.
 func nonMembers(t *testing.T) (server *stub, callers map[string]*tls.Config) {
 	editor, all := issuers(t, "server")
 	_, strangers := issuers(t, "stranger")
@@ -94,7 +95,7 @@ func nonMembers(t *testing.T) (server *stub, callers map[string]*tls.Config) {
 	}
 }
 
-// claimsACharter is the hello of a caller that is asked for an offer.
+// claimsACharter is a hello that claims to have a charter, so that the server asks the caller to send it.
 var claimsACharter = hello{Knows: knowledge{Charter: charter.Summary{1}}}
 
 func TestUnknownPeerLearnsAndChangesNothing(t *testing.T) {
@@ -133,7 +134,7 @@ func TestOfferFromAnUnknownPeerIsBounded(t *testing.T) {
 			start := time.Now()
 			<-announce(own, maxOffer+1)
 			largest := announce(own, maxOffer)
-			<-announce(own, maxOffer) // its address has used up its quota
+			<-announce(own, maxOffer) // rejected immediately, because the previous offer used up this address's quota
 			if time.Since(start) > 0 || len(largest) > 0 {
 				t.Errorf("%s: an offer beyond the limits is awaited, or one within them is not", name)
 			}
@@ -186,7 +187,7 @@ func TestCharterIsNotSentToAnUnknownPeer(t *testing.T) {
 	impostor.override = func(*x509.Certificate, hello) answer {
 		return answer{Refusal: refusalOf(charter.ErrUnknownGrant), Knows: new(knowledge)}
 	}
-	if err := laptop.greets(t, impostor); !errors.As(err, new(*Refusal)) { // an update would fail at the closed pipe
+	if err := laptop.greets(t, impostor); !errors.As(err, new(*Refusal)) { // sending the charter would cause a closed-pipe error instead
 		t.Errorf("got %v, want a Refusal", err)
 	}
 }

@@ -24,7 +24,7 @@ func TestCatchUpEndsOnceEnoughPeersRespond(t *testing.T) {
 		attempts []attempt
 		listed   bool // the node at port 9 is a listed member
 		ends     bool
-		asks     bool // that node is queried
+		asks     bool // the node at port 9 must be queried
 	}{
 		"one answer starts no clock":       {now: 1900, attempts: []attempt{silent, answered(1, "a", 0)}},
 		"nor does one node at two ports":   {now: 1900, attempts: []attempt{silent, answered(1, "a", 0), answered(2, "a", 0)}},

@@ -78,7 +78,8 @@ func (n *slowToRedial) Dial(ctx context.Context, to Contact) (net.Conn, error) {
 	return near, nil
 }
 
-// The thief responds immediately. The only member that knows of its revocation needs a second greeting.
+// A revoked node responds immediately, but the only member that knows of the revocation responds only when redialed.
+// The node must wait for that member before it opens its gate.
 func TestCatchUpWaitsForAMemberThatIsDialedAgain(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ca, all := issuers(t, "node", "thief", "member")

@@ -25,7 +25,7 @@ import (
 type oneSeed struct {
 	node      *stub
 	downUntil time.Time
-	busyUntil time.Time // until then it closes each connection
+	busyUntil time.Time // the seed closes each connection until this time
 	dials     *atomic.Int64
 }
 

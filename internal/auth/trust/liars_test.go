@@ -20,7 +20,7 @@ import (
 	"github.com/parley-mesh/parley/internal/await"
 )
 
-// trickle sends the largest answer as slowly as is allowed.
+// trickle sends a response of the maximum size at the slowest rate allowed.
 func (s *stub) trickle(conn net.Conn) {
 	_ = conn.SetDeadline(time.Time{})
 	err := binary.Write(conn, binary.BigEndian, uint32(charter.MaxBundle))
@@ -69,7 +69,7 @@ func TestSlowIssuerIsSkipped(t *testing.T) {
 		if _, err := node.requestCert(t.Context(), nil); err != nil || time.Since(start) > time.Minute {
 			t.Errorf("a running node, after %v: got %v, want a certificate within a minute", time.Since(start), err)
 		}
-		// A seed that is not an issuer forwards the renewal of an expired node in this way.
+		// Renewal must also succeed through a seed that is not an issuer and forwards the request.
 		if _, err := node.serveRenewal(t.Context(), node.id.Certificate(), renewal{Clock: time.Now().Unix()}); err != nil {
 			t.Errorf("through a seed: %v", err)
 		}
@@ -81,7 +81,7 @@ func TestSlowMemberDelaysNoGossipKey(t *testing.T) {
 		editor, all := issuers(t, "node", "thief")
 		node := run(all[0])
 		node.peers, all[1].trickles = all[1:], true
-		node.foreign.Add(1) // so it greets the thief
+		node.foreign.Add(1) // a foreign packet makes the node greet the thief
 		node.Start()
 		synctest.Wait()
 		check(editor.Revoke("thief"))
