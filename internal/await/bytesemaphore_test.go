@@ -23,7 +23,7 @@ func TestByteSemaphoreIsServedInOrder(t *testing.T) {
 			synctest.Wait()
 		}
 		claim("large", 9)
-		claim("small", 1) // would fit, and must not overtake
+		claim("small", 1) // fits, but must not overtake the large claim
 		if len(order) != 0 {
 			t.Fatalf("granted %v, want none", order)
 		}
@@ -99,7 +99,7 @@ func TestByteSemaphoreLeaksNoCapacity(t *testing.T) {
 	}
 }
 
-// Claims are granted whole and in order, and an oversized one when it is alone.
+// Claims are granted in full and in order. An oversized claim is granted only when nothing else is held.
 func TestByteSemaphoreClaims(t *testing.T) {
 	r := NewByteSemaphore(100)
 	want := func(claims []*Claim, has ...bool) {

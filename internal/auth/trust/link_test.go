@@ -41,7 +41,7 @@ func FuzzLinkMessage(f *testing.F) {
 	})
 }
 
-// pipe connects a leaf to a home. It counts the updates, and drops them if the home is mute.
+// pipe connects a leaf to a home. It counts the updates, or drops them while mute is set.
 type pipe struct {
 	updates atomic.Int64
 	mute    atomic.Bool
@@ -69,7 +69,7 @@ func connect(t *testing.T, leaf, home *stub) *pipe {
 			select {
 			case message := <-up:
 				await.Sleep(t.Context(), 10*time.Millisecond) // both homes announce before either responds
-				_ = toLeaf.Receive(message)                   // a real home would close the connection
+				_ = toLeaf.Receive(message)                   // on error, a real home would close the connection
 			case <-t.Context().Done():
 				return
 			}

@@ -134,7 +134,7 @@ func (s *stub) KeysChanged() <-chan struct{}            { return nil }
 func (s *stub) LastHeard() time.Time                    { return time.Now() }
 func (s *stub) Go(func()) bool                          { return false }
 
-// issuers returns nodes with the same charter.
+// issuers returns a new CA's editor and, for each name, an issuer with the current charter.
 func issuers(t testing.TB, names ...string) (*charter.Editor, []*stub) {
 	editor := charter.NewEditor(friend.Of(must(identity.NewAuthority("shop", identity.AuthorityConfig{}))).Signer())
 	var all []*stub
@@ -145,7 +145,7 @@ func issuers(t testing.TB, names ...string) (*charter.Editor, []*stub) {
 	return editor, all
 }
 
-// newIssuer returns another issuer. Only that node has the edition that admits it.
+// newIssuer adds an issuer. The other nodes do not receive the edition that admits it.
 func newIssuer(t testing.TB, editor *charter.Editor, name string) *stub {
 	dir := t.TempDir()
 	must(Create(editor, dir, name, nil))
@@ -256,7 +256,7 @@ func TestRevocationOutlastsItsFile(t *testing.T) {
 		func() error { return os.WriteFile(path, before, 0o600) },
 		func() error { return os.WriteFile(path, before[:100], 0o600) },
 		func() error { return os.Remove(path) },
-		func() error { return errors.Join(os.Remove(path), os.Mkdir(path, 0o700)) }, // it cannot be written
+		func() error { return errors.Join(os.Remove(path), os.Mkdir(path, 0o700)) }, // makes the file unwritable
 	} {
 		check(accident())
 		must(node.id.Reload())
@@ -267,7 +267,6 @@ func TestRevocationOutlastsItsFile(t *testing.T) {
 	}
 }
 
-// recorded is a connection that has only these bytes.
 type recorded struct {
 	net.Conn
 	in io.Reader

@@ -81,7 +81,6 @@ func (s *stub) hasSpreadAnEdition() bool {
 	})
 }
 
-// dialCounter is a node that counts its dials of leaves.
 type dialCounter struct {
 	*stub
 	leafDials atomic.Int64
@@ -105,8 +104,8 @@ func TestHomesConfirmTenThousandLeavesInBulk(t *testing.T) {
 		signed := must(ca.Sign())
 		current := positionOf(ca.State())
 
-		// The whole fleet takes longer than the timeout for one node. Leaf 0 is silent, leaf 1 has no link, and only
-		// one home of leaf 2 reports its confirmation.
+		// The confirmations are spread over a period longer than the per-node timeout. Leaf 0 never confirms, leaf 1
+		// sends nothing at all, and leaf 2 confirms to only one home.
 		const leaves, spread = 10_000, 20 * time.Second
 		for i := range leaves {
 			name := fmt.Sprint("dev-", i)

@@ -76,7 +76,8 @@ func TestCachedCertificateFollowsTheCharter(t *testing.T) {
 		server, cert := e.seed.node, must(e.open(t, t.TempDir(), "web-1")).Certificate()
 		check(server.id.Remember(cert.Raw))
 
-		// A full check parses the certificate, which allocates far more than the charter's rules do.
+		// Use allocations to detect a cache miss: parsing the certificate allocates far more than applying the
+		// charter's rules.
 		const rounds = 20
 		var stats [2]runtime.MemStats
 		var allocations uint64

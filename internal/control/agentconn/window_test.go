@@ -80,7 +80,8 @@ func queue(t *testing.T, w *window, to route, size int) {
 	synctest.Wait()
 }
 
-// A handler may call another topic of its node. If that call waited behind the handler's callers, none could finish.
+// A handler may call another topic on its own node. If that call waited behind the calls to the handler, they would
+// deadlock.
 func TestIdleTopicIsAdmittedWhileOthersAreSlow(t *testing.T) {
 	for _, size := range []int{256, 4 << 10, 64 << 10, largestCall} {
 		synctest.Test(t, func(t *testing.T) {
@@ -147,7 +148,7 @@ func TestHealthyTopicsKeepMovingWhileOthersAreSlow(t *testing.T) {
 					for _, n := range keepBusy(ctx, w, 2*healthy, size, func(c int) route { return sendTo("a", strconv.Itoa(c/2)) }) {
 						completed += n
 					}
-					if completed < 99 { // one call at a time
+					if completed < 99 { // the rate of one call at a time
 						t.Errorf("%d topics completed only %d calls of %d bytes while %d topics were slow", healthy, completed, size, slow)
 					}
 				})

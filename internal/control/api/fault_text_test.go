@@ -85,7 +85,7 @@ func TestFaultsFromOlderAgentsAreParsedIntoFields(t *testing.T) {
 	}
 }
 
-// Commands of release 0.4 read no more than MaxJSON bytes of a fault.
+// The CLI of release 0.4 reads at most MaxJSON bytes of a fault.
 func TestLongestHandlerErrorFitsInAFault(t *testing.T) {
 	cause := strings.Repeat("\x01", codec.MaxText)
 	text := encodeFault(t, Failed(CodeHandlerFailed, HandlerFailed, "send", cause, Advise("see the log"), nil))
