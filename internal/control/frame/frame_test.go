@@ -17,7 +17,7 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
-// readAll describes each frame of a stream, and how it ends.
+// readAll returns a description of each frame in source, followed by the error that ended the stream.
 func readAll(source io.Reader) (frames []string) {
 	r := NewReader(source)
 	for {
@@ -107,7 +107,7 @@ func TestErrorsSayWhatToWrite(t *testing.T) {
 	}
 }
 
-// Bodies of all sizes cross the end of the buffer, with reads of random sizes.
+// Bodies of random sizes stay intact when they cross the end of the reader's buffer.
 func TestBodiesSurviveTheBuffer(t *testing.T) {
 	random := testwait.Rand(t.Name())
 	var stream []byte
@@ -160,7 +160,7 @@ func TestAgentFramesAreRead(t *testing.T) {
 		first, second := fullMessage(t, "ab"), fullMessage(t, "\xff\n")
 		want := []FromAgent{
 			{Type: TypeMessage, Ref: NumberRef(0), Seq: 1, Message: first},
-			{Type: TypeMessage, Ref: NumberRef(0), Seq: 1, Message: second}, // in raw mode, its line equals the previous one
+			{Type: TypeMessage, Ref: NumberRef(0), Seq: 1, Message: second}, // in raw mode, its JSON line equals the previous frame's
 			{Type: TypeResult, Ref: TextRef("r"), Outcome: api.OutcomeHandled, Node: "w", Reply: []byte("\xff")},
 			{Type: TypeResult, Outcome: api.OutcomeHandled},
 			{Type: TypeFault, Number: 2, Error: &api.Fault{Code: api.CodeBusy, Message: "why"}},

@@ -17,7 +17,7 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/fuzzing"
 )
 
-// scannedLines are frames as the clients write them.
+// scannedLines are typical client frames, which the fast scanner must accept.
 var scannedLines = []string{
 	`{"type":"request","node":"n","topic":"t","headers":{"traceparent":"00-0a-01","B":"{,:}","a":""},"ref":1,"size":3}`,
 	`{"type":"send","node":"@g","ttl":"5000ms","key":"k","owner":"o","wait":true,"idempotent":false,"ref":1}`,
@@ -73,7 +73,8 @@ func TestOptionsAreScanned(t *testing.T) {
 	}
 }
 
-// Each frame type is tried with the fields of all types, which a fuzzer would take long to find.
+// The scanner must agree with the parser on every combination of frame type and field. A fuzzer would take long to find
+// them all.
 func TestScanOfEveryField(t *testing.T) {
 	values := []string{
 		``, `true`, `false`, `null`, `0`, `1`, `1.5`, `4294967296`, `""`, `"1s"`, `"0s"`, `"a\n"`, `"é"`, `{}`, `}`, `{"a":"b"}`, `{"a":"b",}`,
@@ -221,7 +222,7 @@ func TestFrequentAgentFramesAreScanned(t *testing.T) {
 	}
 }
 
-// FuzzAgent checks that reading ends for any stream, and that a frame which repeats a line is read like the first.
+// FuzzAgent checks that reading any stream terminates, and that the line cache does not change the decoded frames.
 func FuzzAgent(f *testing.F) {
 	fuzzing.Add(f, []byte(`{"type":"message","ref":1,"message":{"kind":"publish","from":"a","topic":"t","headers":{"a":"b"}},"size":2}`+"\nab\n"))
 	fuzzing.Add(f, []byte(`{"type":"result","ref":"r","body_base64":"/w=="}`+"\n"+`{"type":"fault","error":{"code":"busy"},"size":-2}`+"\n"))

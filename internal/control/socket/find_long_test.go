@@ -9,7 +9,7 @@ import (
 	"testing"
 )
 
-// On macOS, the temporary directory leaves only 38 bytes for the name.
+// On macOS, the long path of the temporary directory leaves only 38 bytes for the agent's name.
 func TestLongNameGetsAShortDirectory(t *testing.T) {
 	root, err := os.MkdirTemp("/tmp", "")
 	if err != nil {

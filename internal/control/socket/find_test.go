@@ -100,7 +100,7 @@ func TestSocketIsRestored(t *testing.T) {
 	s := listenAt(t, PathIn(Dir(), "a"))
 	const token = "secret"
 	must(t, s.KeepToken(token))
-	dial := Dialer(s.Path) // like a long-running worker's
+	dial := Dialer(s.Path) // created once and reused, as in a long-running worker
 	restoredAt := func(path string) {
 		t.Helper()
 		_, err := s.Restore()

@@ -9,7 +9,7 @@ import (
 // checks the bookkeeping, not the quality of the formulas. machine.start checks the guarantees that any tuning must
 // keep.
 type model struct {
-	service map[string]*serviceTime // by topic; "" has all calls
+	service map[string]*serviceTime // by topic; the key "" covers all calls
 	waiting []*call
 
 	lossAverage time.Duration
@@ -27,7 +27,6 @@ type serviceTime struct {
 	measured        time.Time
 }
 
-// within returns a time that exceeds the mean by a sixteenth, and by n deviations.
 func (s serviceTime) within(n time.Duration) time.Duration {
 	return max(0, s.mean*17/16+n*s.deviation)
 }
@@ -69,7 +68,7 @@ func (m *model) lose(timeout time.Duration) {
 	}
 }
 
-// maxWait returns how long a call may wait, with or without fresher calls behind it.
+// maxWait returns how long c may wait. isContested reports whether newer calls are waiting behind c.
 func (m *model) maxWait(c *call, now time.Time, isContested bool) time.Duration {
 	s, sinceLoss, remembered := m.serviceOf(c.topic), now.Sub(m.lastLoss.at), 30*time.Second+c.timeout
 	hasSimilarLoss := c.timeout <= 2*m.lastLoss.timeout && sinceLoss <= remembered
@@ -114,7 +113,6 @@ func (m *model) enqueue(c *call, margin time.Duration) {
 	}
 }
 
-// fireTimers handles the timers that are due.
 func (m *model) fireTimers() {
 	for _, c := range m.waiting {
 		for !c.timer.IsZero() && !c.expired && !c.timer.After(time.Now()) {
@@ -130,7 +128,7 @@ func (m *model) finish(c *call) (timedOut bool) {
 	case !timedOut:
 		m.observe(c.topic, took)
 	case c.started.Sub(c.arrived) > c.timeout/16:
-		// The estimate for a slow call rises to 1.25 times this call's duration.
+		// Raise the estimate for slow calls, mean plus 8 deviations, to at least 1.25 times this call's duration.
 		s := m.serviceOf(c.topic)
 		s.deviation, s.measured = max(s.deviation, (took*5/4-s.mean)/8), time.Now()
 		m.lose(c.timeout)
