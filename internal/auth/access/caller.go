@@ -30,7 +30,8 @@ func WithCaller(ctx context.Context, c Caller) context.Context {
 	return context.WithValue(ctx, callerKey{}, c)
 }
 
-// PeerOf returns the authenticated sender in ctx. It is empty for this node itself and in an insecure cluster.
+// PeerOf returns the authenticated sender in ctx. It is empty if this node sent the message directly to itself, or if
+// ctx has no caller, as in an insecure cluster.
 func PeerOf(ctx context.Context) string {
 	c, _ := ctx.Value(callerKey{}).(Caller)
 	return c.Peer

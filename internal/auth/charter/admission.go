@@ -39,7 +39,7 @@ func (s *State) Check(p *NodeCert) (until time.Time, err error) {
 }
 
 // verify checks that an issuer signed p and that the CA admitted p's name, key and tags. It returns the issuer's grant.
-// It ignores revocations, so that the register does not depend on the order in which a node receives updates.
+// It ignores whether p is revoked, so that the register does not depend on the order in which a node receives updates.
 func (s *State) verify(p *NodeCert, from provenance) (issuer ID, err error) {
 	g, known := s.charter.Grants[p.Grant]
 	if !known {
@@ -112,8 +112,8 @@ func (s *State) GrantOf(serial string) (g Grant, isNodeCert bool) {
 }
 
 // Revokes reports whether the charter revokes a certificate, which may be issuer-signed or CA-signed. The decision
-// depends on the grant's stamp, which renewals do not change, and never on a clock. A CA-signed certificate has no
-// grant and thus no stamp, so revoking a name rejects all such certificates for that name.
+// depends on the grant's stamp, which renewals do not change, and never on a clock. A CA-signed certificate contains no
+// grant ID, so revoking a name rejects all such certificates for that name.
 func (s *State) Revokes(name, serial string) bool {
 	if s.revokesSerial(serial) {
 		return true
@@ -155,8 +155,8 @@ const (
 	Member
 )
 
-// Recognize returns the role of p's holder, or Unknown and the reason. Rejecting an unknown peer costs one signature
-// check.
+// Recognize returns the role of p's holder, or Unknown and the reason. Rejecting a forged admission costs at most one
+// signature check.
 func (s *State) Recognize(p *NodeCert) (Role, error) {
 	err := s.checkAdmission(p, fromUntrusted)
 	if err == nil || err == ErrUsed { // "revoked" is a more useful error than "already used"
@@ -177,8 +177,8 @@ func (s *State) Recognize(p *NodeCert) (Role, error) {
 	return Applicant, nil
 }
 
-// Issue signs a node certificate for the peer that presented an application or an earlier certificate. The caller
-// must add the result to the register before it issues the next one.
+// Issue signs a node certificate for the peer that presented an application or an earlier certificate, or reuses one
+// that it signed recently. The caller must add the result to the register before it issues the next one.
 func (s *State) Issue(presented *NodeCert, issuer crypto.Signer, now time.Time) (*NodeCert, error) {
 	key := KeyOf(issuer.Public())
 	if !s.Issues(key) {

@@ -81,8 +81,8 @@ func (b Bundle) Pinned(i Invitation) *x509.Certificate {
 	return nil
 }
 
-// Summary describes a State in under a kilobyte, without its secrets. It consists of the register's checksums,
-// followed by the ID of each edition. It is empty if there is no charter.
+// Summary describes a State without its secrets. It consists of the register's checksums (512 bytes), followed by the
+// ID of each edition (32 bytes). It is empty if there is no charter.
 type Summary []byte
 
 func (s Summary) editions() []byte { return s[min(len(s), sumsSize):] }

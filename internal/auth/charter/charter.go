@@ -49,8 +49,8 @@ type Stamp int64
 // Time returns the approximate time of the decision.
 func (s Stamp) Time() time.Time { return time.UnixMilli(int64(s)) }
 
-// Charter records the CA's decisions. Decisions are only ever added, so any two charters can be merged into their
-// union.
+// Charter records the CA's decisions. A CA never removes a published decision, so any two of its charters can be merged
+// into their union.
 type Charter struct {
 	Stamp     Stamp            `json:"stamp"` // stamp of the latest decision
 	Lifetime  time.Duration    `json:"lifetime"`
@@ -84,7 +84,7 @@ type Grant struct {
 	// Invitation is the public key with which an invited node's admission is verified.
 	Invitation ed25519.PublicKey `json:"invitation,omitempty"`
 	Until      int64             `json:"until,omitempty"`  // deadline for first use, in Unix seconds
-	Closed     bool              `json:"closed,omitempty"` // the invitation expired or was withdrawn before it was used
+	Closed     bool              `json:"closed,omitempty"` // set by Editor.Withdraw or CloseUnused; never for a pattern
 
 	// Certificate and Serial identify the CA-signed certificate of an adopted node.
 	Certificate Digest `json:"certificate,omitzero"`
@@ -93,7 +93,7 @@ type Grant struct {
 	// Keys holds the node's public key once the CA knows it. More than one key means that the name is contested.
 	Keys []Key `json:"keys,omitempty"`
 
-	// The node is an issuer if Appointed is later than Dismissed. Dismissed is also set when the invitation is
+	// The grant has the issuer role if Appointed is later than Dismissed. Dismissed is also set when the invitation is
 	// withdrawn.
 	Appointed Stamp `json:"appointed,omitempty"`
 	Dismissed Stamp `json:"dismissed,omitempty"`

@@ -29,7 +29,7 @@ type Editor struct {
 	state     *State
 	draft     *Charter
 	newKey    bool // the next edition gets a new gossip key
-	allKeys   bool // the next edition lists the keys of all enrolled nodes
+	allKeys   bool // the next edition lists all keys in the register
 
 	// byName indexes the draft's grants. It is rebuilt when draft differs from indexed.
 	byName  map[string][]ID
@@ -127,7 +127,9 @@ func (d *Editor) Sign() ([]byte, error) {
 	d.draft.Lifetime = cmp.Or(d.draft.Lifetime, Lifetime)
 	stamp := d.nextStamp()
 	var b Bundle
-	if d.newKey || len(d.state.editions) != 1 { // after a fork, each branch's key may be known to a node that another branch revokes
+	// The first edition needs a key. After a fork, each branch's key may be known to a node that another branch
+	// revokes.
+	if d.newKey || len(d.state.editions) != 1 {
 		secret := randomBytes(gossipKeySize)
 		d.draft.GossipKey = GossipKey{stamp, digestOfSecret(secret)}
 		b.Secrets = [][]byte{secret}

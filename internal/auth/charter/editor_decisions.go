@@ -142,7 +142,8 @@ func (d *Editor) Withdraw(grant ID) error {
 		return nil
 	}
 	g.Closed = !IsPattern(g.Name)
-	d.newKey = d.newKey || g.Closed // a machine may be using the invitation to obtain the gossip key right now
+	// Replace the gossip key, because a machine may be using the invitation to obtain it right now.
+	d.newKey = d.newKey || g.Closed
 	g.Dismissed = d.nextStamp()
 	d.draft.Grants[grant] = g
 	return nil
@@ -162,8 +163,8 @@ func (d *Editor) dismiss(name string) {
 	}
 }
 
-// SetIssuer gives a node the issuer role or removes it. It returns ErrUnknownName unless the node was invited by name
-// or adopted.
+// SetIssuer gives a node the issuer role or removes it. It returns ErrUnknownName unless the charter has an unrevoked
+// grant for exactly that name.
 func (d *Editor) SetIssuer(name string, issues bool) error {
 	id, found := d.grantOf(name)
 	if !found {
@@ -214,7 +215,7 @@ func (d *Editor) RevokeSerial(serial string) error {
 func (d *Editor) ReplaceGossipKey() { d.newKey = true }
 
 // SetPolicy publishes a policy and returns any warnings about it. A node's local policy applies in addition to the
-// published one.
+// published one, except as described at IgnoreCopies.
 func (d *Editor) SetPolicy(text []byte) (warnings []string, err error) {
 	text = bytes.TrimPrefix(text, []byte("\ufeff"))
 	if len(bytes.TrimSpace(text)) == 0 {
@@ -254,7 +255,8 @@ func (d *Editor) SetLifetime(lifetime time.Duration) { d.draft.Lifetime = lifeti
 // invitation was used.
 const closeAfter = 24 * time.Hour
 
-// CloseUnused closes the invitations that have expired unused, so that not even a compromised issuer can accept them.
+// CloseUnused closes the single-name invitations that expired unused more than a day ago, so that not even a
+// compromised issuer can accept them.
 //
 // The caller must have just merged the registers of all issuers. Invitations created before issuersRunningSince are
 // left open, because an issuer that restarted from a backup may have forgotten that they were used. Closing a used

@@ -5,10 +5,10 @@ import (
 	"slices"
 )
 
-// The register makes a named invitation single-use as long as the issuers are honest. Once an edition lists the
-// node's key, not even a compromised issuer can reuse the invitation. However, every node receives each changed
-// grant, so after a mass enrollment the keys would delay a revocation. Each edition of a large charter therefore adds
-// only a few keys. The others stay in the register, which the CA stores together with the charter.
+// The register makes a named invitation single-use as long as the issuers are honest. Once an edition lists the node's
+// key, not even a compromised issuer can reuse the invitation. However, every node receives each changed grant, so
+// after a mass enrollment the keys would delay a revocation. An edition of a large charter therefore normally adds only
+// a few keys. The others stay in the register, which the CA stores together with the charter.
 
 const (
 	// smallCharter is the number of grants up to which every edition lists all keys.

@@ -5,9 +5,9 @@ import (
 	"sync"
 )
 
-// Only issuers and members store the whole register. Other nodes need only its essential entries, which are those
-// that affect certificate checks: the entries of issuers, of contested names, and of names that another grant also
-// covers. An entry stops being essential once an edition lists the node's key.
+// Issuers and members store the whole register. Other nodes need only its essential entries, which are those that
+// affect certificate checks: the entries of issuers, of contested names, and of names that another grant also covers.
+// An entry stops being essential once an edition lists the node's key.
 
 // essentials caches the essential entries of a State, because every exchange with a peer needs them. Successive states
 // share the cache until the charter or an essential entry changes.

@@ -5,7 +5,7 @@ package charter
 //
 // Introductions let a server that was rebuilt from a backup of the CA rejoin its cluster. That server and the nodes
 // invited after the backup do not know each other, and neither side may reveal its charter to an unknown peer. The
-// server can safely show its introduction, which reveals no more than its certificate. The peer then accepts the server
+// server can safely show its introduction, which reveals nothing about other nodes. The peer then accepts the server
 // and sends the charter.
 func (d *Editor) Introduce(grant ID) (SignedCharter, error) {
 	c := d.state.charter

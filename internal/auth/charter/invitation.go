@@ -29,15 +29,14 @@ const (
 	MaxInvitation = 8 << 10
 )
 
-// Invitation is the secret with which a machine joins a cluster. Only Reveal exposes the secret; printing an
-// Invitation does not.
+// Invitation is the secret with which a machine joins a cluster. Reveal returns the secret text; String omits it.
 type Invitation struct {
 	Cluster string
 	Name    string // a name or a pattern
 	Seeds   []string
 
 	pin    [pinSize]byte     // hash of the CA certificate
-	secret *[secretSize]byte // a pointer, so that no fmt verb prints the secret
+	secret *[secretSize]byte // a pointer, so that %v and %#v do not print the secret
 }
 
 func (i Invitation) String() string { return "the invitation for " + i.Name }
@@ -51,7 +50,7 @@ func (i Invitation) Reveal() string {
 	return invitationPrefix + base64.RawURLEncoding.EncodeToString(b)
 }
 
-// HasInvitation reports whether text contains an invitation, whole or damaged, and must therefore not be shown.
+// HasInvitation reports whether text contains an invitation's prefix, and must therefore not be shown.
 func HasInvitation(text string) bool {
 	return strings.Contains(strings.ToLower(text), invitationPrefix)
 }

@@ -6,8 +6,8 @@ import (
 )
 
 // An issuer signs with its node key. Certificates that it signed remain valid for up to one Lifetime after it stops
-// being an issuer, so that revoking an issuer disconnects no other node. An attacker who has the key gains nothing
-// from this, because a certificate still needs an admission.
+// being an issuer, so that revoking an issuer disconnects no other node. That key alone does not let an attacker add a
+// node, because a certificate still needs an admission.
 
 // retiredAt returns when an issuer was dismissed, revoked or superseded, or 0 if it is still active.
 func (s *State) retiredAt(issuer ID) Stamp {

@@ -118,8 +118,8 @@ func (s *State) sharesName(grant ID) bool {
 	})
 }
 
-// Unused returns the unused, open invitations for a single name, newest first. It includes invitations that a later
-// one has replaced, because a compromised issuer could still accept them.
+// Unused returns the unused invitations for a single name that are neither closed nor revoked, newest first. It
+// includes expired and replaced invitations, because a compromised issuer could still accept them.
 func (s *State) Unused(name string) []ID {
 	return slices.DeleteFunc(slices.Clone(s.grantsNamed(name)), func(id ID) bool {
 		return s.charter.isRevoked(id) || s.charter.Grants[id].Closed || len(s.keysOf(id)) > 0

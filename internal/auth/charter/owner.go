@@ -19,7 +19,8 @@ type Owner interface {
 	// lists. It also returns the NodeCert that the peer can renew, or nil. Any error is an *identity.PeerError.
 	Recognize(*State, *x509.Certificate) (Role, *NodeCert, error)
 
-	// SealedBy returns the certificate in a seal if it is valid, and otherwise nil.
+	// SealedBy returns the certificate in a seal, or nil if that certificate is invalid. It does not verify the seal's
+	// signature.
 	SealedBy(seal []byte) *x509.Certificate
 
 	// CAExpiry returns the expiry of the CA that the current certificate depends on, or the zero time if there is

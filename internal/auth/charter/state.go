@@ -106,8 +106,9 @@ const (
 	fromOwnFile              // trusted, because verifying a thousand certificates would add 0.1 s to each command
 )
 
-// Merge returns a state that includes everything valid in b, and the part of b that was new. An error describes
-// something that was rejected; the rest is still merged.
+// Merge returns a state that includes the valid contents of b, and the part of b that was new. An error describes
+// something that was rejected. The rest is still merged, except that the certificates that are checked after a forged
+// one are skipped.
 func (s *State) Merge(b Bundle) (next *State, added Bundle, err error) {
 	return s.merge(b, fromUntrusted)
 }

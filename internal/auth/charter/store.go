@@ -13,8 +13,10 @@ import (
 )
 
 // Store holds the [State] of one identity and that node's own certificate. A trust.Manager merges what it learns from
-// peers into the Store, which then updates the identity through [Owner]. When a method returns, its change is in effect
-// and persisted (store_files.go). A Store is safe for concurrent use.
+// peers into the Store, which then updates the identity through [Owner]. A Store is safe for concurrent use.
+//
+// When a method returns, its change is in effect. Saving is best effort: a failed write is reported only by
+// [Store.Problems], and other nodes' renewals wait for the next write (store_files.go).
 type Store struct {
 	Owner
 	renewals
@@ -86,8 +88,8 @@ func (h *Store) Introduction() (b Bundle) {
 	return b
 }
 
-// change runs f under the lock, persists the result, and then calls Owner.Apply. It calls Apply even if f changed
-// nothing, because a concurrent caller may have made the same change without having applied it yet.
+// change runs f under the lock, writes the files if a write is due, and then calls Owner.Apply. It calls Apply even if
+// f changed nothing, because a concurrent caller may have made the same change without having applied it yet.
 func (h *Store) change(f func()) {
 	h.mu.Lock()
 	state, own := h.State(), h.NodeCert()
@@ -173,7 +175,8 @@ func (h *Store) Export() []byte {
 	return Stored{Bundle: h.State().MissingFrom(nil).Public(), NodeCert: h.nodeCertBytes()}.Encode()
 }
 
-// Import merges the result of Export. From then on, the Store leaves writing the files to the exporting process.
+// Import merges the result of Export. Unless exported is empty, the Store then leaves writing the files to the
+// exporting process.
 func (h *Store) Import(exported []byte) (err error) {
 	if len(exported) > 0 {
 		h.change(func() {

@@ -107,7 +107,7 @@ func (h *Store) TakeCopied() (added Bundle) {
 	return added
 }
 
-// Problems returns an error for each unreadable file, and the error, if any, from saving the state.
+// Problems returns an error for each unreadable or invalid file, and the error, if any, from saving the state.
 func (h *Store) Problems() (unusable []error, unstored error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()

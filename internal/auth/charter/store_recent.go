@@ -9,17 +9,18 @@ import (
 	"github.com/parley-mesh/parley/internal/storage/fsutil"
 )
 
-// Each use of a named invitation is persisted before the node receives its certificate. With a large charter, FileTrust
-// is several megabytes, so new register entries go to a small file alongside it, as a Bundle of certificates. The next
-// write of FileTrust takes them over. Release 0.4 ignores the small file and fetches those entries from its peers.
+// An issuer tries to save each use of a named invitation before the node receives its certificate. With a large
+// charter, FileTrust can be several megabytes, so new register entries go to a small file alongside it, as a Bundle of
+// certificates. The next write of FileTrust includes them. Release 0.4 ignores the small file and fetches those entries
+// from its peers.
 const (
 	recentSuffix = ".recent"
 
 	// maxRecent is the maximum number of certificates in the ".recent" file.
 	maxRecent = 256
 
-	// settleTime is how long after the last enrollment the certificates move to FileTrust, so that FileTrust is
-	// normally complete.
+	// settleTime is how long after the last enrollment a write of FileTrust becomes due, so that FileTrust is normally
+	// complete. The next call to Store.change performs the write.
 	settleTime = time.Minute
 )
 

@@ -53,7 +53,7 @@ func (h *Store) Latest(cert *x509.Certificate) *x509.Certificate {
 }
 
 // laterRegistered returns a later certificate for the same key from the register, or cert. Processes that receive no
-// member records learn of renewals only in this way.
+// member records rely on the register to learn of renewals.
 func (s *State) laterRegistered(name string, cert *x509.Certificate) *x509.Certificate {
 	owner, _ := s.ownerOf(name)
 	for _, p := range s.register.certsOf(owner) {

@@ -33,7 +33,7 @@ type Gate struct {
 	stopped atomic.Bool
 }
 
-// Mark counts the calls to Pause. It lets Open detect a pause that happened during a catch-up.
+// Mark counts the gate's pauses. It lets Open detect a pause that happened during a catch-up.
 type Mark uint64
 
 func New() *Gate { return &Gate{paused: make(chan struct{}, 1)} }
@@ -110,7 +110,7 @@ func (g *Gate) Mark() Mark {
 	return Mark(g.mark.Load())
 }
 
-// Open lets traffic pass, unless Pause was called after mark was taken.
+// Open lets traffic pass, unless the gate has stopped or was paused again after mark was taken.
 func (g *Gate) Open(mark Mark) {
 	g.mu.Lock()
 	defer g.mu.Unlock()

@@ -11,7 +11,7 @@ import (
 // advances only the wall clock. SIGSTOP advances both clocks, and a paused virtual machine may advance either one
 // first.
 //
-// Watch only samples the clocks periodically. Every use of the gate compares the clocks with the latest sample,
+// Watch samples the clocks periodically. Every check of the gate also compares the clocks with the latest sample,
 // because any goroutine may be the first to run after a suspend.
 const (
 	sampleInterval = 2 * time.Second
@@ -29,7 +29,8 @@ func (l *clockSample) isStale(now reading) bool {
 	return max(now.wall-l.wall, now.monotonic-l.monotonic) > sleepGap
 }
 
-// Watch makes the gate pause automatically whenever the process resumes from a suspend, until ctx is done.
+// Watch makes the gate pause automatically when the process resumes from a suspend of more than a few seconds. It runs
+// until ctx is done.
 func (g *Gate) Watch(ctx context.Context, ticker await.AlignedTicker) {
 	start := time.Now()
 	g.watch(ctx, ticker, func() reading {

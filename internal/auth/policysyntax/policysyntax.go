@@ -9,7 +9,8 @@ import (
 	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 )
 
-// These characters are special in other configuration languages, but not in a policy.
+// The separators, quotes and wildcards of other configuration languages. They have no such meaning in a policy's names
+// and topics.
 const (
 	Separators       = ",;|"
 	Quotes           = "\"'`“”„‘’«»"

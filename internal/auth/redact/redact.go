@@ -22,14 +22,14 @@ func Invitations(text string) string {
 
 func CountInvitations(text string) int { return len(invitation.FindAllStringIndex(text, -1)) }
 
-// HasInvitation reports whether text contains an invitation, whole or damaged. The text may be UTF-16, as the
-// output of a program on Windows is.
+// HasInvitation reports whether text contains an invitation's prefix. The text may be UTF-16, as the output of a
+// Windows program can be.
 func HasInvitation(text string) bool {
 	return strings.Contains(strings.ToLower(strings.ReplaceAll(text, "\x00", "")), "parley1+")
 }
 
-// HasLongWord reports whether text may contain an invitation that is encoded or has lost its prefix.
-// No valid address has such a word.
+// HasLongWord reports whether text may contain an invitation that is encoded or has lost its prefix. No valid host name
+// has such a word.
 func HasLongWord(text string) bool { return longWord.MatchString(text) }
 
 func LongWords(text string) string { return longWord.ReplaceAllString(text, "(possibly a secret)") }

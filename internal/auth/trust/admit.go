@@ -17,7 +17,7 @@ import (
 
 // Admit decides whether the peer on an incoming greeting may proceed to [Manager.Serve]. It sends an unknown peer the
 // reason for the rejection, and accepts a newer charter from that peer. Admit is part of the handshake, so the
-// transport's handshake limits apply.
+// transport's limits on the duration and number of handshakes apply.
 func (k *Manager) Admit(conn *tls.Conn) error {
 	caller := conn.ConnectionState().PeerCertificates[0]
 	_, rejection := k.recognize(caller)

@@ -258,7 +258,8 @@ func (k *Manager) BeginJoin() (end func()) {
 // Greet exchanges charters with the node at addr before a join. It calls extend periodically while that node is still
 // responding.
 //
-// It returns a *DialError, *RenewalError or *Refusal, ErrLegacyPeer, the cause of ctx, or a TLS error.
+// It returns a *DialError, *RenewalError, *Refusal or *identity.PeerError, ErrLegacyPeer, the cause of ctx, or an error
+// from the handshake or the exchange.
 func (k *Manager) Greet(ctx context.Context, addr netip.AddrPort, extend func()) error {
 	q := &k.catchUps
 	a := q.ask(addr)
@@ -299,7 +300,7 @@ func (k *Manager) isAnswering(p progress, taken time.Duration) bool {
 // Consult greets the node at addr in the background.
 func (k *Manager) Consult(addr netip.AddrPort) { k.catchUps.ask(addr) }
 
-// Answered returns the addresses of the members that answered the latest catch-up.
+// Answered returns the addresses of the members that answered the latest completed catch-up.
 func (k *Manager) Answered() []netip.AddrPort {
 	q := &k.catchUps
 	q.mu.Lock()

@@ -30,8 +30,8 @@ func (t *catchUpStatus) count() {
 	}
 }
 
-// enoughAnswers is the number of received or expected answers at which a catch-up stops asking more nodes. Seeds and
-// remembered members are always asked.
+// enoughAnswers is the number of received or expected answers at which a catch-up stops asking more nodes. Seeds and up
+// to maxPerSource remembered members are asked regardless.
 const enoughAnswers = 3
 
 func (t *catchUpStatus) toAsk() (addrs []netip.AddrPort) {

@@ -45,7 +45,7 @@ func mergeStored(editor *charter.Editor, dir string) error {
 	if err := editor.Merge(stored.Bundle.Encode()); err == charter.ErrReplaced {
 		return err
 	}
-	return nil // any other error means that the charter belongs to another cluster
+	return nil // after any other error, the charter is damaged or belongs to another cluster
 }
 
 func admitIssuer(editor *charter.Editor, dir, name string, tags map[string]string) (created newIdentity, signed []byte, err error) {

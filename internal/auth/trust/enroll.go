@@ -59,7 +59,7 @@ func isOverload(err error) bool {
 // kept there between attempts, so that a lost answer does not use up the invitation. The new identity keeps the
 // charter of any former identity in dir, which may be newer than the seed's.
 //
-// It returns a *RejectedError, ErrNoSeed, or an error if the directory cannot be written.
+// It returns a *RejectedError, ErrNoSeed, or an error if the directory cannot be read or written.
 func Enroll(ctx context.Context, network Network, dir, name string, i charter.Invitation, moreSeeds []string) error {
 	return enroll(ctx, network, dir, name, i, moreSeeds, false)
 }

@@ -16,9 +16,9 @@ type GossipKey struct {
 	Since  time.Time `json:"since"`
 }
 
-// ring keeps the node's gossip keyring in step with the charter. A new key is accepted immediately, but is used for
-// sending only once all nodes can have received it. The previous key remains accepted for a while. Rotation therefore
-// loses no packets and needs no coordination.
+// ring keeps the node's gossip keyring in step with the charter. A new key is accepted immediately, but is normally
+// used for sending only after settleTime. The previous key remains accepted for a while. Rotation therefore needs no
+// coordination, and loses no packets if the key reaches all nodes in time.
 type ring struct {
 	manager *Manager
 
@@ -103,8 +103,9 @@ func (r *ring) accept(secret []byte) {
 	}
 }
 
-// adoptMajority switches to the gossip key that most answering members use, if the charter cannot supply one. This
-// helps a CLI command whose key file missed a rotation, and a node that cannot obtain the charter's key.
+// adoptMajority switches to the gossip key that most answering members use, if that key is newer and the charter cannot
+// supply one. This helps a CLI command whose key file missed a rotation, and a node that cannot obtain the charter's
+// key.
 func (r *ring) adoptMajority(answers []attempt) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -221,7 +221,8 @@ func (k *Manager) bringUpToDate(c *greetingClient, known *charter.State, h hello
 	return err
 }
 
-// member returns the name in cert if it belongs to a member that is not revoked. The certificate may have expired.
+// member returns the name in cert if it belongs to a member that is not revoked. An issuer-signed or adopted
+// certificate may have expired.
 func (k *Manager) member(known *charter.State, cert *x509.Certificate) (string, error) {
 	role, _, err := k.store.Recognize(known, cert)
 	if err != nil {
@@ -267,7 +268,7 @@ func (k *Manager) updateFor(known *charter.State, theirs knowledge, wholeRegiste
 	return u
 }
 
-// ErrNoAnswer means that a node has not completed the handshake in time.
+// ErrNoAnswer means that a node has not completed the handshake, or a seed has not answered, in time.
 var ErrNoAnswer = errors.New("it does not respond")
 
 // greetWithTimeout is like greet, but fails with ErrNoAnswer if the node does not complete the handshake in time. Use

@@ -51,8 +51,9 @@ func (k *Manager) serveRenewal(ctx context.Context, caller *x509.Certificate, r 
 	return k.issue(ctx, presented, r.Clock)
 }
 
-// obtain requests a certificate from each issuer until one succeeds. The issuers are ranked by a hash of the requesting
-// node's name, so that one issuer sees all uses of a named invitation and renewals are spread evenly.
+// obtain requests a certificate from each live issuer until one succeeds. The issuers are ranked by a hash of the
+// requesting node's name, so that all uses of a named invitation normally reach the same issuer, and renewals are
+// spread evenly.
 func (k *Manager) obtain(ctx context.Context, presented *x509.Certificate, clock int64) (*charter.NodeCert, error) {
 	role, request, err := k.requestOf(presented)
 	if err != nil {
@@ -189,8 +190,9 @@ func (k *Manager) issue(ctx context.Context, presented *x509.Certificate, clock 
 	return nodeCert, nil
 }
 
-// checkNoEviction fails if the invitation for a single name would take that name from a running node. It checks the
-// member list, because the charter does not list the nodes that a pattern admitted.
+// checkNoEviction fails if the invitation for a single name would take that name from a running node with an
+// issuer-signed certificate. It checks the member list, because the charter does not list the nodes that a pattern
+// admitted.
 func (k *Manager) checkNoEviction(ctx context.Context, request *charter.NodeCert) error {
 	if grant, _ := k.store.State().GrantOf(request.Serial()); charter.IsPattern(grant.Name) {
 		return nil

@@ -7,8 +7,8 @@ import (
 )
 
 // A node that starts or resumes greets several members concurrently, and each would send it the same changes. To avoid
-// that, only one greeting, the leader, accepts a large change. The other greetings ask their peers to withhold it, and
-// are repeated once the leader has finished.
+// that, one greeting is the leader. The other greetings ask known members to withhold a large change, and are then
+// repeated after waiting for the leader.
 
 // maxDuplicate is the size in bytes above which a change is withheld from all greetings but the leader.
 const maxDuplicate = 8 << 10

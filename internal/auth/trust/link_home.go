@@ -84,7 +84,8 @@ func (l *LeafLink) notePosition(theirs position) {
 	}
 }
 
-// announceLocked sends this node's position, unless the leaf already has it. leafLinks.mu is held.
+// announceLocked sends this node's position, unless the leaf already has it or has sent nothing yet. leafLinks.mu is
+// held.
 func (l *LeafLink) announceLocked(own position) {
 	if l.theirs != nil && l.announced != own {
 		l.announced = own

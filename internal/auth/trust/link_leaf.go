@@ -55,8 +55,8 @@ func (all *homeLinks) isEmpty() bool {
 // link. send must queue a message or close the connection, without blocking. Neither AddHome nor Close calls the
 // node.
 func (k *Manager) AddHome(home Contact, send func([]byte)) *HomeLink {
-	// Wait at least settleTime before greeting a home whose position differs. A home that is merely late catches up in
-	// that time, which saves it a greeting from each of its leaves.
+	// Wait at least settleTime before greeting a home merely because its position differs. A home that is only late
+	// catches up in that time, which saves it a greeting from each of its leaves.
 	l := &HomeLink{manager: k, home: home, send: send, greetings: await.Backoff{Min: k.settleTime(), Max: 50 * k.settleTime()}}
 	k.homes.change(func() { k.homes.links = append(k.homes.links, l) })
 	return l

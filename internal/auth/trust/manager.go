@@ -29,7 +29,7 @@ import (
 
 // Contact identifies a node to greet.
 type Contact struct {
-	Name string // empty for a seed
+	Name string // empty if only the address is known
 	Addr netip.AddrPort
 	Leaf bool
 }
@@ -71,7 +71,7 @@ type Node interface {
 	// IsAlone reports whether no other node is alive.
 	IsAlone() bool
 
-	// Remembered returns some previously known members.
+	// Remembered returns some previously known members and unreachable seeds.
 	Remembered() []Contact
 
 	// Apply updates the node's record and member list to match the identity, and returns when that is done.
@@ -79,7 +79,8 @@ type Node interface {
 
 	MergeLists(signed []byte)
 
-	// Broadcast sends a change of Shared to all members and issuers.
+	// Broadcast sends a change of Shared to the live members and issuers. On a leaf that is not an issuer, it normally
+	// sends nothing.
 	Broadcast(change []byte)
 
 	// GossipKey returns the key that the node sends with. SetGossipKeys replaces that key and the other keys that the
@@ -87,7 +88,8 @@ type Node interface {
 	GossipKey() GossipKey
 	SetGossipKeys(primary GossipKey, others [][]byte)
 
-	// ForeignPackets returns the number of packets that no gossip key could decrypt.
+	// ForeignPackets counts the packets that no gossip key could decrypt, and the times that a home reported an unknown
+	// key.
 	ForeignPackets() uint64
 
 	// KeysChanged returns a channel that is closed when ForeignPackets increases or the gossip keys change.
@@ -145,7 +147,7 @@ type Manager struct {
 	applied  <-chan struct{} // the value of Identity.Changed at the last Apply
 }
 
-// New returns a Manager that runs until ctx is done.
+// New returns a Manager that runs from Start until ctx is done.
 func New(ctx context.Context, cfg Config) *Manager {
 	k := &Manager{cfg: cfg, ctx: ctx, node: cfg.Node, id: cfg.Identity, store: friend.Of(cfg.Identity).Charter, started: time.Now()}
 	k.catchUps.manager = k

@@ -84,7 +84,7 @@ func (k *Manager) receiveOffer(conn *tls.Conn) (isMember bool) {
 }
 
 // mergeOffer merges the valid, new parts of b, and reports whether they include an edition. It verifies the offer
-// before taking any lock, so that an unknown peer can neither delay other work nor cause a write.
+// before locking the Store, so that an invalid offer can neither block other work nor cause a write.
 //
 // Of the certificates in b, it accepts only first uses of invitations. A revoked issuer could otherwise sign unlimited
 // renewals, and each would be broadcast to all members.

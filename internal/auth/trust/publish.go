@@ -31,8 +31,8 @@ type Report struct {
 	Legacy      bool   `json:"earlier,omitempty"`     // the node runs a release without charters
 	Error       string `json:"error,omitempty"`       // why the node did not confirm when asked
 
-	// Started is when the node's process started. It is zero if the node was not greeted, or runs release 0.4 or
-	// earlier, which does not enforce the withdrawal of a pattern.
+	// Started is when the node's process started. It is zero if the node did not confirm in a greeting, or runs release
+	// 0.4 or earlier, which does not enforce the withdrawal of a pattern.
 	Started time.Time `json:"started,omitzero"`
 }
 
@@ -74,10 +74,11 @@ func (k *Manager) fleet(ctx context.Context) ([]Member, error) {
 // node the new gossip key.
 var ErrRevokesPublisher = errors.New("the charter revokes the node that would publish it; use another agent or identity")
 
-// Publish applies the result of charter.Editor.Sign, and delivers it to every live node. If signed is empty, it only
-// surveys the nodes. It waits three times Config.Timeout for an unresponsive node, unless ctx is done first.
+// Publish applies the result of charter.Editor.Sign, and tries to deliver it to every live node. If signed is empty, it
+// delivers the current charter. It waits three times Config.Timeout for an unresponsive node, unless ctx is done first.
 //
-// It returns ErrRevokesPublisher, charter.ErrNotSigned, charter.ErrReplaced, or an error for a damaged charter.
+// It returns ErrRevokesPublisher, charter.ErrNotSigned, charter.ErrReplaced, an error for a damaged charter, or an
+// error from gate.Gate.Await. Failed deliveries appear only in the Survey.
 func (k *Manager) Publish(ctx context.Context, signed []byte) (Survey, error) {
 	b, err := charter.ParseBundle(signed)
 	if err != nil {

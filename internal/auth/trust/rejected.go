@@ -6,7 +6,7 @@ import (
 	"github.com/parley-mesh/parley/internal/auth/charter"
 )
 
-// RejectedError means that an invitation will never admit a node under that name.
+// RejectedError means that a seed has rejected the invitation with a final refusal, so the node should not retry.
 type RejectedError struct {
 	Invitation string // the invitation's name or pattern
 	Node       string // the name that the node requested

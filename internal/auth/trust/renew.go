@@ -18,7 +18,8 @@ type renewals struct {
 	failure atomic.Pointer[error]
 }
 
-// due returns when this node's certificate should be renewed. renews is false for a manually issued certificate.
+// due returns when this node's certificate should be renewed. renews is false for a manually issued certificate that
+// the charter has not adopted.
 func (k *Manager) due() (at time.Time, renews bool) {
 	known, cert := k.store.State(), k.id.Certificate()
 	nodeCert := k.store.NodeCert()
@@ -54,7 +55,7 @@ func (k *Manager) isDue() bool {
 	return renews && !time.Now().Before(at)
 }
 
-// Invalid returns why other nodes reject this node's certificate, or nil.
+// Invalid returns why this node's certificate fails the check that peers apply to it, or nil.
 func (k *Manager) Invalid() error { return k.id.Remember(k.id.Certificate().Raw) }
 
 // runRenewals renews the certificate whenever it is due, until the node stops.
@@ -136,7 +137,7 @@ func (k *Manager) requestCert(ctx context.Context, through []Contact) (nodeCert 
 	return nil, err
 }
 
-// RenewalError means that this node's certificate has expired and could not be renewed.
+// RenewalError means that this node's certificate has expired or is otherwise invalid, and could not be renewed.
 type RenewalError struct{ Err error }
 
 func (e *RenewalError) Error() string {

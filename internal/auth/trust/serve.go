@@ -12,7 +12,7 @@ import (
 	"github.com/parley-mesh/parley/internal/auth/charter"
 )
 
-// finalReasons are the errors that retrying with the same invitation cannot fix.
+// finalReasons are errors after which a node should not retry with the same invitation.
 var finalReasons = []error{
 	charter.ErrUsed, charter.ErrContested, charter.ErrSuperseded, charter.ErrAdmitted,
 	charter.ErrWithdrawn, charter.ErrForged, charter.ErrRevoked,
@@ -64,7 +64,7 @@ func (k *Manager) Serve(ctx context.Context, conn *tls.Conn, reserve func(size i
 	return c.send(answer{Refusal: refusal, Knows: new(k.knowledge())})
 }
 
-// maxListed is the number of member addresses in an answer.
+// maxListed is the maximum number of member addresses in an answer.
 const maxListed = 4
 
 func (k *Manager) answer(ctx context.Context, caller *x509.Certificate, h hello) (a answer) {

@@ -19,7 +19,7 @@ type Status struct {
 	LocalPolicy     string // digest of the "policy" file, if it applies
 
 	Renews     bool  // the certificate is renewed automatically
-	Overdue    bool  // renewal has been due for two days or more
+	Overdue    bool  // RenewalErr is set, and less than 5/6 of the certificate lifetime remains
 	RenewalErr error // error of the latest attempt, while a renewal is due
 }
 

@@ -28,7 +28,7 @@ type surveyor struct {
 }
 
 type confirmation struct {
-	started time.Time // zero if the node did not report its uptime
+	started time.Time // zero unless the node confirmed and reported its uptime
 	err     error
 }
 

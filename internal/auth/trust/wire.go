@@ -92,7 +92,7 @@ type answer struct {
 	NodeCert []byte           `json:"pass,omitempty"`
 	Members  []netip.AddrPort `json:"members,omitempty"`
 	Gossip   GossipKey        `json:"gossip,omitzero"`  // the key that the answering node sends with
-	Leaves   *leafReport      `json:"leaves,omitempty"` // nil from release 0.4
+	Leaves   *leafReport      `json:"leaves,omitempty"` // answers hello.Leaves; release 0.4 omits it
 
 	// Withheld means that the rest of the answer was omitted because of hello.Follower.
 	Withheld bool `json:"withheld,omitempty"`
@@ -107,9 +107,9 @@ func (a answer) asksForOffer() bool { return a.Knows != nil && a.Uptime == 0 }
 
 type Refusal struct {
 	Reason string `json:"reason"`
-	Final  bool   `json:"final,omitempty"` // retrying is useless: any node with the same charter would also reject it
+	Final  bool   `json:"final,omitempty"` // the node should not retry; see refusalOf
 
-	// Busy means that the issuers have not responded in time.
+	// Busy means that an issuer seems to be overloaded.
 	Busy bool `json:"busy,omitempty"`
 
 	// OnlyName means that the caller's name is revoked, and that its invitation works for other names.
@@ -119,8 +119,7 @@ type Refusal struct {
 func (r *Refusal) Error() string { return fmt.Sprintf("reports %.400q", r.Reason) }
 
 const (
-	// smallMessage is the size limit of a hello. A larger message must reserve memory from the answering node's
-	// budget.
+	// smallMessage is the size limit of a hello. Other messages may be larger, but must then call channel.reserve.
 	smallMessage = 16 << 10
 
 	// Messages are transferred in chunks, and a greeting fails if one chunk takes longer than chunkTimeout. This
@@ -129,7 +128,7 @@ const (
 	chunkTimeout = 15 * time.Second
 
 	// A malicious peer could stretch a greeting for hours by sending each chunk just in time. A caller therefore gives
-	// up after maxGreeting, or after briefGreeting if it can ask another node.
+	// up after maxGreeting. Some requests that another node could serve are limited to briefGreeting.
 	maxGreeting   = 5 * time.Minute
 	briefGreeting = 2 * chunkTimeout
 )
