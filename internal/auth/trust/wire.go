@@ -22,7 +22,7 @@ import (
 //	caller: hello
 //	peer:   answer
 //	caller: update, if the peer lacks something
-//	peer:   answer, with only its new knowledge
+//	peer:   answer, with only its new knowledge and any refusal
 //
 // A caller that is rejected may also send the update (admit.go), and then greets again.
 const Protocol = "parley/greeting"
