@@ -32,7 +32,7 @@ func observe(r *Rule, times ...time.Duration) {
 	}
 }
 
-// cutoff returns how long a call with a timeout of 1 s can wait. A later call arrives every 10 ms.
+// cutoff returns how long a call with a timeout of 1 s waits before it is shed, while another call arrives every 10 ms.
 func cutoff(r *Rule) time.Duration {
 	start, expired := time.Now(), make(chan struct{})
 	defer r.Enqueue("", start, Deadline{At: start.Add(time.Second)}, func(*Wait) { close(expired) }).Cancel()
@@ -59,7 +59,7 @@ func TestCutoff(t *testing.T) {
 		}
 	}
 	for name, c := range map[string]struct {
-		prepare func(*Rule) // the handler takes 160 ms
+		prepare func(*Rule) // runs after the Rule has measured a service time of 160 ms
 		want    time.Duration
 	}{
 		"no loss":                     {func(*Rule) {}, never},

@@ -20,7 +20,7 @@ type machine struct {
 	model   model
 	waits   map[*call]*Wait
 	running []*call
-	expired sync.Map // has each *Wait whose expire function was called
+	expired sync.Map // set of the Waits whose expire function was called
 }
 
 var (
@@ -153,8 +153,8 @@ func later(a, b time.Time) time.Time {
 	return b
 }
 
-// checkCutoffs compares a call's limits with the model now, and just before and after each time at which a
-// measurement expires.
+// checkCutoffs compares c's maximum waits with the model's. It does so now, and at and just after each measurement's
+// expiry.
 func (m *machine) checkCutoffs(t *rapid.T, c *call) {
 	s, lostAt := m.model.serviceOf(c.topic), m.model.lastLoss.at
 	remembered := 30*time.Second + c.timeout

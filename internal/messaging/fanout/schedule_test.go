@@ -30,7 +30,7 @@ type behavior struct {
 	takes   time.Duration
 	err     error
 	lingers time.Duration // how long the work continues after a timeout
-	endErr  error         // of Watcher.AwaitEnd
+	endErr  error         // result of Watcher.AwaitEnd
 }
 
 var anyScenario = rapid.Custom(func(t *rapid.T) scenario {
@@ -66,7 +66,7 @@ type outcome struct {
 	err               error
 }
 
-// slot is a call that is running, or work that is being watched.
+// A slot is occupied by a running call, or by a timed-out call that is being watched.
 type slot struct {
 	node      string
 	until     time.Duration
@@ -110,7 +110,7 @@ func (s *simulation) startNext() {
 	s.slots = append(s.slots, slot{node: node, until: o.reported})
 }
 
-// release handles the slots whose time has come.
+// release frees the slots that are due, or keeps them to watch a timed-out call.
 func (s *simulation) release() {
 	var kept []slot
 	for _, held := range s.slots {

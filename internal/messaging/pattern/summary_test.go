@@ -8,7 +8,6 @@ import (
 	"testing"
 )
 
-// allTexts returns every text of up to length characters from alphabet.
 func allTexts(alphabet string, length int) []string {
 	texts := []string{""}
 	for i := 0; len(texts[i]) < length; i++ {

@@ -65,7 +65,7 @@ func TestMulticastStaysInItsNetwork(t *testing.T) {
 	}
 }
 
-// Compressed names make the parser allocate nearly 200 times the size of a packet.
+// The size limit bounds memory: with compressed names, the parser can allocate nearly 200 times a packet's size.
 func TestOversizedQueryIsIgnored(t *testing.T) {
 	r := responder("192.0.2.1/24")
 	for size, want := range map[int]bool{maxPacket: true, maxPacket + 1: false} {

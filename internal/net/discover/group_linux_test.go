@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-// A socket on the wildcard address would take the unicast packets of the machine's own responder.
+// If the socket were bound to the wildcard address, it would steal unicast packets from the system's mDNS responder.
 func TestResponderIsBoundToTheGroup(t *testing.T) {
 	r, err := Listen("shop", 1, netip.MustParseAddrPort("127.0.0.1:7946"))
 	if err != nil {

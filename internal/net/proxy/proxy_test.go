@@ -33,8 +33,8 @@ type fixture struct {
 	requests atomic.Int64
 }
 
-// withProxy runs test with a proxy that closes the connection after its answer. The resolver knows one name, and
-// hangs on others.
+// withProxy runs test with a proxy that closes each connection after responding. Lookups of any name but known.example
+// block.
 func withProxy(t *testing.T, answer func(*http.Request) string, test func(*testing.T, *fixture)) {
 	synctest.Test(t, func(t *testing.T) {
 		n := simnet.New(1)
@@ -168,7 +168,8 @@ func TestNamesReachTheProxy(t *testing.T) {
 	})
 }
 
-var addresses = map[string]string{ // "": rejected
+// addresses maps each input to its parsed address, or to "" if it is invalid.
+var addresses = map[string]string{
 	"proxy:3128":                     "proxy:3128",
 	"http://proxy/":                  "proxy:80",
 	"ann:s3cret@[::1]:8080":          "[::1]:8080",

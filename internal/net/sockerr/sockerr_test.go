@@ -16,7 +16,7 @@ func TestErrorsOfRealSockets(t *testing.T) {
 		t.Errorf("a second listener: got %v, want InUse", err)
 	}
 	if other, err := net.Listen("tcp", "192.0.2.1:0"); err == nil {
-		other.Close() // the system is set to bind any address
+		other.Close() // this system allows binding non-local addresses
 	} else if !NotLocal(err) {
 		t.Errorf("a non-local address: got %v, want NotLocal", err)
 	}
@@ -42,7 +42,7 @@ func TestErrorsOfRealSockets(t *testing.T) {
 		t.Errorf("after a reset: got %v, want Reset", err)
 	}
 
-	// The client's port is bound, so no other test listens there.
+	// Dial a port that a client socket occupies, so that no other test can be listening on it.
 	idle, err := net.Dial("tcp", addr)
 	if err != nil {
 		t.Fatal(err)
