@@ -12,7 +12,7 @@ import (
 	"github.com/parley-mesh/parley/internal/net/underlay"
 )
 
-// otherPort is a Router whose connections all pass through a listener with the system's options.
+// otherPort is a Router whose connections use a listener with default socket options.
 type otherPort struct{ net.Listener }
 
 func (o otherPort) Dial(ctx context.Context, _, _, _ string) (net.Conn, error) {

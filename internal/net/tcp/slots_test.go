@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-// Authenticated peers share the connections by name, whatever their networks.
+// Connection limits apply to authenticated peers by name, not by address.
 func TestNamedPeersShareConnections(t *testing.T) {
 	s, from := NewSlots(128, 64, 2), &net.TCPAddr{IP: net.IPv4(192, 0, 2, 1)}
 	for i := range 64 {

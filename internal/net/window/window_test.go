@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// link answers messages in order.
+// link simulates a network link that acknowledges messages in order.
 type link struct {
 	rate      float64 // bytes per second
 	roundTrip time.Duration

@@ -2,7 +2,7 @@ package wiretext
 
 import "testing"
 
-// TestTextsAreUnchanged repeats each text as a literal, because other releases cannot follow a change to the constant.
+// Other releases parse these texts, so the constants must not change.
 func TestTextsAreUnchanged(t *testing.T) {
 	for _, tt := range []struct{ got, want, parsedBy string }{
 		{KeyNeeded, "a gossip key is needed here", "cluster.explainRejection"},

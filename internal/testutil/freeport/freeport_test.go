@@ -10,7 +10,8 @@ import (
 	"testing"
 )
 
-// A child has copies of its parent's sockets from fork to exec, so a probe can outlive its Close.
+// A child process holds its parent's sockets between fork and exec. It must not keep Addr's probe socket, and thus the
+// port, in use.
 func TestPortIsFreeWhileProcessesStart(t *testing.T) {
 	if runtime.GOOS != "linux" {
 		t.Skip("only Linux keeps forks away from the probe")

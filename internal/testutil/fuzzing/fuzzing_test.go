@@ -2,7 +2,6 @@ package fuzzing
 
 import "testing"
 
-// recorder notes that a test would have failed.
 type recorder struct {
 	testing.TB
 	failed bool

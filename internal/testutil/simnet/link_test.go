@@ -66,7 +66,7 @@ func TestProgressFollowsTheAcknowledgements(t *testing.T) {
 		if _, err := w.x.Write(make([]byte, 200_000)); err != nil {
 			t.Fatal(err)
 		}
-		time.Sleep(2 * time.Second) // one second is the round trip
+		time.Sleep(2 * time.Second) // the one-second round trip, plus one second of transfer
 		p, _ := w.x.(underlay.ProgressConn).Progress()
 		if p.Acknowledged < 95_000 || p.Acknowledged > 100_000 || p.Pending != 200_000-int(p.Acknowledged) || !near(p.RoundTrip, time.Second) {
 			t.Errorf("got %+v, want half of the bytes and a round trip of a second", p)

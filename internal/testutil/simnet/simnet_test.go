@@ -33,7 +33,6 @@ type fixture struct {
 	x, y net.Conn // x is the dialing end
 }
 
-// inFixture runs f in a synctest bubble.
 func inFixture(t *testing.T, f func(t *testing.T, w *fixture)) {
 	synctest.Test(t, func(t *testing.T) {
 		w := &fixture{n: New(1)}
@@ -264,7 +263,7 @@ func TestListenErrors(t *testing.T) {
 			t.Error(err)
 		}
 		if _, err := w.b.ListenPacket(netip.MustParseAddrPort("10.0.0.2:80")); err != nil {
-			t.Error(err) // another protocol
+			t.Error(err) // UDP does not conflict with the TCP listener
 		}
 	})
 }
