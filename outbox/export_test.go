@@ -12,7 +12,6 @@ func WithoutSync(out *Config, in *InboxConfig) { out.noSync, in.noSync = true, t
 // LimitTasks sets the size of a group's task pool.
 func LimitTasks(c *Config, n int) { c.maxTasks = n }
 
-// NextAttempt allocates an attempt number.
 func NextAttempt(o *Outbox) uint64 { return o.nextAttempt() }
 
 // The names of buckets and keys in an inbox's file.
@@ -34,7 +33,6 @@ func Receipts(b *Inbox) (n int) {
 	return n
 }
 
-// SmallDisk and Fill export smallDisk and fill to external tests.
 var SmallDisk, Fill = smallDisk, fill
 
 // Outputs returns the keys of the results that b keeps for their senders.

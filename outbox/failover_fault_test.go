@@ -29,7 +29,7 @@ func forEachFault(t *testing.T, test func(*testing.T, *servers, outbox.Fault)) {
 	}
 }
 
-// forward stores a job as an agent does, which repeats a request under the same number.
+// forward stores a job as a forwarding agent does. A retry passes the same request number.
 func (s *servers) forward(number int, opts outbox.Options) (outbox.ID, error) {
 	extra := wiring.PutOptions{Origin: "web1", Request: wiring.PutRequest{Session: 1, Number: uint64(number), Floor: uint64(number)}}
 	return friend.Of(s.front).Put(s.t.Context(), "@workers", "job", []byte(strconv.Itoa(number)), opts, extra)
@@ -62,8 +62,10 @@ func TestFailoverAtEachCommitOfAJob(t *testing.T) {
 		s.elect()
 		s.expectAfter(time.Second, id, outbox.JobRunning)
 
-		s.store("0s", outbox.Options{Once: true}) // would carry a premature acknowledgment
-		s.log.FailNext(fault)                     // fails the commit of the result
+		// If the leader acknowledged the first job's result before committing it, this job would carry that
+		// acknowledgment to the worker.
+		s.store("0s", outbox.Options{Once: true})
+		s.log.FailNext(fault) // fails the commit of the result
 		time.Sleep(3 * time.Second)
 		s.elect()
 		if job := s.expectAfter(time.Second, id, outbox.JobDone); string(job.Result) != "w1: 2s" {
@@ -134,7 +136,7 @@ func TestConfirmFailsWithoutLeadership(t *testing.T) {
 		if err := friend.Of(s.front).Confirm(t.Context()); err != nil {
 			t.Error(err)
 		}
-		// A commit that started before the call proves nothing.
+		// Confirm must not rely on a commit that started before it was called.
 		time.AfterFunc(time.Second, s.log.StallNext())
 		go s.forward(1, outbox.Options{})
 		synctest.Wait()
@@ -145,7 +147,8 @@ func TestConfirmFailsWithoutLeadership(t *testing.T) {
 	})
 }
 
-// A leader freezes between committing an assignment and sending the job, which its successor then delivers.
+// A leader freezes after committing an assignment, and its successor delivers the job. The job must not run again when
+// the old leader resumes.
 func TestThawedLeaderCannotRepeatAJob(t *testing.T) {
 	for _, restart := range []bool{false, true} {
 		onServers(t, func(t *testing.T, s *servers) {
@@ -167,7 +170,7 @@ func TestThawedLeaderCannotRepeatAJob(t *testing.T) {
 	}
 }
 
-// laggingDirectory never updates its Providers. In a large cluster, an update can take two seconds.
+// laggingDirectory reports no Providers. In a large cluster, that list can lag by two seconds.
 type laggingDirectory struct {
 	*cluster.Node
 	lookupFails bool

@@ -13,7 +13,7 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// manualWorker is a worker named w1 whose program opens the Inbox itself.
+// manualWorker is a worker named w1 whose Inbox the test opens directly.
 type manualWorker struct {
 	*servers
 	node  *cluster.Node
@@ -51,7 +51,8 @@ func (w *manualWorker) reopenInbox() {
 	w.openInbox()
 }
 
-// closeManyAttempts queries more of the leader's attempts than the worker can remember individually.
+// closeManyAttempts queries the results of unsent attempts, which closes them. It closes more than the worker can
+// remember individually.
 func (w *manualWorker) closeManyAttempts() {
 	w.t.Helper()
 	header := delivery.SharedHeader{Sender: protocol.SharedSender}

@@ -19,7 +19,7 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// servers is a farm whose outbox is replicated. Leadership rotates among three nodes.
+// servers is a test cluster with a replicated outbox. Leadership rotates among three nodes.
 type servers struct {
 	*farm
 	log  *outbox.FakeLog
@@ -78,7 +78,6 @@ func (s *servers) store(body string, opts outbox.Options) outbox.ID {
 	return s.putFrom("web1", "job", body, opts)
 }
 
-// expectAfter lets time pass, and then checks the state of a job.
 func (s *servers) expectAfter(d time.Duration, id outbox.ID, want outbox.JobState) outbox.Job {
 	s.t.Helper()
 	time.Sleep(d)
@@ -212,7 +211,7 @@ func TestReplicatedClockIgnoresTheSystemClock(t *testing.T) {
 		id := s.store("x", outbox.Options{TTL: 2 * time.Minute})
 		time.Sleep(65 * time.Second)
 		s.front.Close()
-		time.Sleep(3 * time.Minute) // the next leader cannot distinguish this from a clock that is ahead
+		time.Sleep(3 * time.Minute) // to the next leader, this downtime looks like clock skew
 		s.log.Restart()
 		s.elect()
 		if left := s.expectAfter(0, id, outbox.JobWaiting).Left; left < 55*time.Second || left > 65*time.Second {
@@ -286,7 +285,8 @@ func TestExportedFileContinuesOnServers(t *testing.T) {
 	})
 }
 
-// A large log entry blocks replication for long enough to cost the leadership, and the next leader would repeat it.
+// Log entries must stay small. A large one would block replication until the leader is deposed, and the next leader
+// would write it again.
 func TestLogEntriesAreBounded(t *testing.T) {
 	const jobs = 12
 	for name, opts := range map[string]outbox.Options{"expired": {TTL: 5 * time.Second}, "failed": {Attempts: 1}} {

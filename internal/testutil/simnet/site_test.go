@@ -50,7 +50,7 @@ func must[T any](v T, err error) T {
 	return v
 }
 
-// connect dials an address that leads to l, which must see the source seenAs.
+// connect dials address from p and accepts on l. It checks that l sees the source address seenAs.
 func connect(t *testing.T, p *Process, address string, l net.Listener, seenAs string) (near, far net.Conn) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
