@@ -44,7 +44,6 @@ func (d *Editor) unlisted() (grants []ID) {
 	return grants
 }
 
-// listKeys copies keys from the register to the draft.
 func (d *Editor) listKeys() {
 	// Evaluate against the draft, because a new invitation can make an entry essential.
 	next := *d.state

@@ -218,7 +218,6 @@ func (s *State) GossipKey() []byte {
 // LacksGossipKey reports whether there is a charter and one of its secrets has not arrived yet.
 func (s *State) LacksGossipKey() bool { return s.Exists() && s.GossipKey() == nil }
 
-// candidate is a certificate that may be added to the register.
 type candidate struct {
 	*NodeCert
 	from provenance

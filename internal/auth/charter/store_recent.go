@@ -85,7 +85,6 @@ func (h *Store) writeRecentLocked() bool {
 	return true
 }
 
-// removeRecent deletes path+recentSuffix after the FileTrust at path has been written.
 func (s *storeFiles) removeRecent(path string) {
 	path += recentSuffix
 	if !s.hasChanged(path) { // otherwise another process has just added a certificate

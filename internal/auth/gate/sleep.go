@@ -53,7 +53,6 @@ func (g *Gate) setSample(l *clockSample) {
 	g.sample.Store(l)
 }
 
-// noticeSleep pauses the gate if the process was suspended since the last sample.
 func (g *Gate) noticeSleep() {
 	if last := g.sample.Load(); last != nil && last.isStale(last.clock()) {
 		g.resample()

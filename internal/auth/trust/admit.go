@@ -75,7 +75,6 @@ func isRevocation(err error) bool {
 	return false
 }
 
-// explain is like refusalOf, but also sets Refusal.OnlyName.
 func (k *Manager) explain(caller *x509.Certificate, why error) *Refusal {
 	refusal := refusalOf(why)
 	if nodeCert, err := charter.NodeCertOf(caller); err == nil && isRevocation(why) {

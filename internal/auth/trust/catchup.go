@@ -77,7 +77,6 @@ func (a *attempt) record(p progress) {
 	}
 }
 
-// change runs f under the lock, and wakes the goroutine that evaluates the catch-up.
 func (q *catchUps) change(f func()) {
 	q.mu.Lock()
 	f()
@@ -148,7 +147,6 @@ func (q *catchUps) ask(addr netip.AddrPort) (a *attempt) {
 	return a
 }
 
-// run opens the gate after each catch-up, until the node stops.
 func (q *catchUps) run() {
 	k := q.manager
 	var members memberCache

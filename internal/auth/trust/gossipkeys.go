@@ -62,7 +62,6 @@ func (r *ring) update() {
 	r.installLocked(primary)
 }
 
-// isChanging reports whether a key rotation is in progress.
 func (r *ring) isChanging() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -123,7 +123,6 @@ func linkUpdate(known *charter.State, theirs position) []byte {
 	return nil
 }
 
-// runLeafLinks announces each new position to the leaves, until the node stops.
 func (k *Manager) runLeafLinks() {
 	for {
 		changed := k.store.Changed()

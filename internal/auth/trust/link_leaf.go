@@ -37,7 +37,6 @@ type homeLinks struct {
 	links []*HomeLink
 }
 
-// change runs f under the lock, and wakes runHomeLinks.
 func (all *homeLinks) change(f func()) {
 	all.mu.Lock()
 	f()
@@ -106,7 +105,6 @@ func (k *Manager) greetHomesSoon() {
 	})
 }
 
-// runHomeLinks serves all links of a leaf, until the node stops.
 func (k *Manager) runHomeLinks() {
 	for {
 		stateChanged, linksChanged := k.store.Changed(), k.homes.changed.Next()

@@ -172,7 +172,6 @@ func (s Source) replace(ctx context.Context, i charter.Invitation, current *x509
 	return nil
 }
 
-// enroll retries Enroll for as long as the failure may be temporary.
 func (s Source) enroll(ctx context.Context, i charter.Invitation) error {
 	name, err := NameFor(i, s.Name)
 	if err != nil {

@@ -36,7 +36,6 @@ type Report struct {
 	Started time.Time `json:"started,omitzero"`
 }
 
-// witnesses is how many members Read asks in addition to the issuers.
 const witnesses = 2
 
 // Read surveys the live issuers, which know who has joined. It also asks a few other members, so that a compromised

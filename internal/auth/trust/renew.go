@@ -58,7 +58,6 @@ func (k *Manager) isDue() bool {
 // Invalid returns why this node's certificate fails the check that peers apply to it, or nil.
 func (k *Manager) Invalid() error { return k.id.Remember(k.id.Certificate().Raw) }
 
-// runRenewals renews the certificate whenever it is due, until the node stops.
 func (k *Manager) runRenewals() {
 	backoff := await.Backoff{Min: k.cfg.Grace, Max: 15 * k.cfg.Timeout}
 	for {
