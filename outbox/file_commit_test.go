@@ -22,16 +22,15 @@ import (
 
 type writeAt = func([]byte, int64) (int, error)
 
-// internals returns the fields that bbolt writes and syncs through. It has no public way
-// to inject I/O errors.
+// internals exposes db's private write function and file, because bbolt has no public way to inject I/O errors.
 func internals(db *bbolt.DB) (write *writeAt, file **os.File) {
 	v := reflect.ValueOf(db).Elem()
 	return (*writeAt)(unsafe.Pointer(v.FieldByName("ops").FieldByName("writeAt").UnsafeAddr())),
 		(**os.File)(unsafe.Pointer(v.FieldByName("file").UnsafeAddr()))
 }
 
-// failMetaSync fails the system call that syncs the meta page of the next commit.
-// The function it returns reports whether that file has been written to since.
+// failMetaSync makes the next commit fail when it syncs its meta page. The returned function reports whether the
+// database file has changed since that failure.
 func failMetaSync(t *testing.T, s *store.Store) (written func() bool) {
 	closed, err := os.Open(s.Path())
 	if err != nil || closed.Close() != nil {
@@ -95,7 +94,8 @@ func TestNoWriteAfterFailedSync(t *testing.T) {
 	wantEffects(t, b, "1", "2", "3")
 }
 
-// A repeated batch finds its watermark in the page cache, which proves nothing about the disk.
+// After a failed sync, the inbox's watermark may exist only in the page cache. It must not be used to acknowledge a
+// resent batch.
 func TestNoAcknowledgementAfterFailedSync(t *testing.T) {
 	t.Parallel()
 	w := newNetwork()
@@ -154,7 +154,7 @@ func TestReopenIsTriedAgain(t *testing.T) {
 	wantEffects(t, b, "1", "2")
 }
 
-// An inbox reads a watermark before each write, so a read has to reopen the file too.
+// Reads must also reopen a file that has lost its mapping, because an inbox reads a watermark before each write.
 func TestReadReopens(t *testing.T) {
 	t.Parallel()
 	b := newNetwork().node("node2").inbox(t, t.TempDir(), journal)

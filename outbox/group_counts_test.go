@@ -22,7 +22,7 @@ func (f *farm) backlog() backlog.Jobs {
 	return groups[0].Jobs
 }
 
-// wantAge checks the age of the group, and that of the whole outbox.
+// wantAge checks the age of the oldest waiting job, as both Backlog and Oldest report it.
 func (f *farm) wantAge(when string, least, most time.Duration) {
 	f.t.Helper()
 	var ofOutbox time.Duration

@@ -15,13 +15,12 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// attemptLog records the attempt numbers that handlers see.
 type attemptLog struct {
 	mu   sync.Mutex
 	seen []int
 }
 
-// before returns a handler that records its attempt number and then calls w.
+// before wraps w so that it first records the attempt number.
 func (l *attemptLog) before(w work) work {
 	return func(ctx context.Context, m unicast.Message) error {
 		l.mu.Lock()
@@ -40,7 +39,6 @@ func (l *attemptLog) want(t *testing.T, attempts ...int) {
 	}
 }
 
-// returns is a handler that returns each of errs in turn, and then succeeds.
 func returns(errs ...error) work {
 	return func(context.Context, unicast.Message) (err error) {
 		if len(errs) > 0 {

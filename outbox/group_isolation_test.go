@@ -128,7 +128,7 @@ func TestIsolationStarvesNoJob(t *testing.T) {
 		if len(f.ran("short")) != 1 || len(f.ran("suspect")) != 2 {
 			t.Fatalf("runs during the long job = %v, want short once and suspect twice", f.ran(""))
 		}
-		for i := 0; i < 20 && len(f.ran("suspect")) == 2; i++ { // the worker would never become idle on its own
+		for i := 0; i < 20 && len(f.ran("suspect")) == 2; i++ { // keep the worker busy with overlapping jobs
 			f.put("@workers", "job", "long", outbox.Options{})
 			time.Sleep(90 * time.Second)
 		}

@@ -78,7 +78,8 @@ func TestGroupBusyTopicsDelayNoOther(t *testing.T) {
 	})
 }
 
-// A nearby sender keeps the worker busy, so slot reservations expire while the large jobs are in transit.
+// A nearby sender keeps the worker busy, so slot reservations expire while the large jobs are in transit. The jobs must
+// not be resent.
 func TestGroupSendsJobsOnceOverLowBandwidthLink(t *testing.T) {
 	onFarm(t, func(t *testing.T, f *farm) {
 		f.worker("w1", 1, takes(2*time.Second))
@@ -100,7 +101,7 @@ func TestGroupSendsJobsOnceOverLowBandwidthLink(t *testing.T) {
 			f.put("@workers", "job", fmt.Sprint(i)+strings.Repeat("x", size-1), outbox.Options{})
 		}
 		begun := time.Now()
-		f.flush(jobs * 55 * time.Second) // the link needs 42 s for each
+		f.flush(jobs * 55 * time.Second) // each job takes 42 s to transmit
 		took := time.Since(begun)
 		stop()
 		load.Wait()
@@ -226,7 +227,7 @@ func TestJobsQueuedAtStoppingMemberAreReassigned(t *testing.T) {
 	})
 }
 
-// A Once job that may have started is never repeated, so few of them may be queued at a worker when it crashes.
+// A Once job that may have started is never repeated, so a worker's crash must affect at most one such job per slot.
 func TestOnceJobsWaitAtTheirSender(t *testing.T) {
 	for name, others := range map[string]int{"alone": 0, "among other jobs": 1} {
 		t.Run(name, func(t *testing.T) {

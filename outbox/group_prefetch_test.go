@@ -138,8 +138,8 @@ func TestPowerLossAtMemberWithPrefetchedJobs(t *testing.T) {
 	}
 }
 
-// Jobs that were at a crashed worker are not prefetched again. One of them may have caused the crash, and would use
-// up the attempts of the others.
+// Jobs that were at a crashed worker are not prefetched again. If one of them caused the crash, each repeated crash
+// would cost the others an attempt.
 func TestJobsAreNotPrefetchedAfterACrash(t *testing.T) {
 	onFarm(t, func(t *testing.T, f *farm) {
 		const jobs = 100
@@ -258,8 +258,8 @@ func TestPrefetchedJobsDoNotStarveOtherMessages(t *testing.T) {
 	})
 }
 
-// The next job acknowledges the receipt, so the worker has forgotten the removed job by the time Remove asks about
-// it.
+// The next job acknowledges the finished job's receipt, so the worker has forgotten the finished job when Remove asks
+// about it.
 func TestRemoveReportsJustFinishedJobAsMaybeHandled(t *testing.T) {
 	onFarm(t, func(t *testing.T, f *farm) {
 		const oneWay = 50 * time.Millisecond
@@ -274,7 +274,7 @@ func TestRemoveReportsJustFinishedJobAsMaybeHandled(t *testing.T) {
 		f.awaitRuns("removed", 1)
 		time.Sleep(time.Second - oneWay*4/5)
 		f.put("@workers", "job", "next", outbox.Options{}) // reserving its slot takes a round trip
-		time.Sleep(oneWay * 8 / 5)                         // the result is about to arrive
+		time.Sleep(oneWay * 8 / 5)                         // the first job's result is about to reach the sender
 		if e, err := f.front.Remove(t.Context(), id); err != nil || !e.MaybeHandled {
 			t.Errorf("Remove = %+v, %v, want MaybeHandled", e, err)
 		}
