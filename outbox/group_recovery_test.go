@@ -20,7 +20,7 @@ func TestHungSuspectReleasesItsWorker(t *testing.T) {
 		f.crashAndRerun(8)
 		f.Kill("w1")
 		f.worker("w1", 8, func(ctx context.Context, m unicast.Message) error {
-			if len(f.ran("")) == 9 { // the first suspect
+			if len(f.ran("")) == 9 { // the first isolated job hangs
 				return takes(time.Hour)(ctx, m)
 			}
 			return nil

@@ -74,8 +74,8 @@ func (f *farm) startFront() {
 	}
 }
 
-// worker starts a member of @workers. Its handler calls w and then records an effect by appending a byte to the value
-// stored under the message body. The result is the worker's name and that key.
+// worker starts a member of @workers. Its handler calls w and then records an effect, keyed by the message body. The
+// job's result is "name: key".
 func (f *farm) worker(name string, slots int, w work) *parley.Node {
 	cfg := f.config(name)
 	cfg.Handler = unicast.Limit(slots, unicast.HandlerFunc(func(ctx context.Context, m unicast.Message) ([]byte, error) {
@@ -220,7 +220,7 @@ func TestGroupFailsOverFromADisabledInbox(t *testing.T) {
 		cfg := f.config("w1")
 		cfg.Handler = unicast.Limit(2, unicast.HandlerFunc(func(ctx context.Context, m unicast.Message) ([]byte, error) {
 			f.noteRun("w1", m)
-			return nil, takes(10*time.Second)(ctx, m) // it does not use the transaction, so only the commit fails
+			return nil, takes(10*time.Second)(ctx, m) // the handler uses no transaction, so only the commit fails
 		}))
 		f.enter(cfg)
 		f.put("@workers", "job", "again", outbox.Options{})
@@ -333,8 +333,8 @@ func TestGroupDeadLettersWhatIsTooLargeForItsMembers(t *testing.T) {
 	})
 }
 
-// A message addressed to the node waits for a slot on the inbox's worker goroutine, which the slot's holder needs for
-// its commit.
+// A job holds its slot until the inbox's worker goroutine commits it. That goroutine also waits for slots for messages
+// addressed to the node, which must not cause a deadlock.
 func TestGroupSharesSlotsAndTransactionsWithNamedMessages(t *testing.T) {
 	onFarm(t, func(t *testing.T, f *farm) {
 		w1 := f.worker("w1", 2, takes(5*time.Millisecond))
@@ -391,7 +391,7 @@ func TestGroupOfATagWithASerialHandler(t *testing.T) {
 	})
 }
 
-// A job holds its slot until its commit. That commit must not wait for a message that waits for the slot.
+// A job holds its slot until it commits, so its commit must not queue behind a message that needs the slot.
 func TestGroupCommitDoesNotWaitForANamedMessage(t *testing.T) {
 	onFarm(t, func(t *testing.T, f *farm) {
 		mux := unicast.NewMux()
@@ -409,7 +409,7 @@ func TestGroupCommitDoesNotWaitForANamedMessage(t *testing.T) {
 		if _, err := other.Put(t.Context(), "w1", "hold", nil, outbox.Options{}); err != nil {
 			t.Fatal(err)
 		}
-		// The job's commit and then the message queue up behind that transaction.
+		// The job's commit, and then the message to w1, queue behind the transaction of "hold".
 		time.Sleep(200 * time.Millisecond)
 		f.put("@workers", "job", "", outbox.Options{})
 		time.Sleep(1500 * time.Millisecond)
@@ -439,7 +439,7 @@ func TestHandleTimeoutExcludesQueueTime(t *testing.T) {
 	})
 }
 
-// An Inbox that is reopened in the same node instance does not know which jobs its predecessor started.
+// A reopened Inbox does not know which jobs its predecessor started, but must not repeat a Once job.
 func TestGroupOnceSurvivesAReopenedInbox(t *testing.T) {
 	onFarm(t, func(t *testing.T, f *farm) {
 		w1, dir, runs := f.enter(f.config("w1")), t.TempDir(), make(chan struct{}, 2)

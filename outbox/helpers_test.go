@@ -108,7 +108,7 @@ func (r fakeNode) Allows(_ context.Context, kind, topic string) bool {
 	return r.network.policy == nil || r.network.policy(kind, topic)
 }
 
-// AllowsSome checks the topic that the put helper uses.
+// AllowsSome consults the policy only for "topic", which put uses.
 func (r fakeNode) AllowsSome(ctx context.Context, kind string) bool {
 	return r.Allows(ctx, kind, "topic")
 }
@@ -146,7 +146,6 @@ func (r fakeNode) RequestReserved(ctx context.Context, node, topic string, body 
 
 var silent = slog.New(slog.NewTextHandler(io.Discard, nil))
 
-// open opens an Outbox that is closed when the test finishes.
 func (r fakeNode) open(t testing.TB, dir string, cfg Config) *Outbox {
 	t.Helper()
 	if cfg.Logger == nil {
@@ -222,8 +221,8 @@ func put(t testing.TB, o *Outbox, node, body string, opts ...Options) ID {
 	return id
 }
 
-// skipBackoff retries a message immediately, and tolerates its having been delivered already. The outbox must have a
-// single receiver that has handled all messages before id.
+// skipBackoff retries a message immediately, unless it has been delivered already. The outbox must have a single
+// receiver that has handled all messages before id.
 func skipBackoff(t testing.TB, o *Outbox, id ID) {
 	t.Helper()
 	_, err := o.Retry(t.Context(), id)

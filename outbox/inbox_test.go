@@ -103,7 +103,6 @@ func TestTx(t *testing.T) {
 	}
 }
 
-// Update runs a transaction outside any handler.
 func TestUpdate(t *testing.T) {
 	t.Parallel()
 	w, dir := newNetwork(), t.TempDir()
@@ -226,7 +225,8 @@ func TestEmptyInboxGetsOnlyUnacknowledgedMessages(t *testing.T) {
 		t.Errorf("stats = %+v, want Missed 0, Diverged 0 and Delivered 3", s)
 	}
 
-	// The sender stops after it learns that the inbox is new, but before it can act on that.
+	// The sender stops after learning that the inbox is new, but before its next request arrives. No message may count
+	// as missed.
 	b.Close()
 	put(t, o, "node2", "4")
 	requests := make(chan int, 100)
@@ -312,7 +312,7 @@ func TestOutboxRestoredFromOlderCopy(t *testing.T) {
 	}
 }
 
-// A sender answers a damaged watermark with a new stream, which replaces that watermark.
+// If the inbox's watermark is damaged, the sender starts a new stream, which replaces the watermark.
 func TestDamagedWatermark(t *testing.T) {
 	t.Parallel()
 	w, dir := newNetwork(), t.TempDir()
@@ -412,8 +412,8 @@ func TestVolatileInboxLeavesNoFiles(t *testing.T) {
 	}
 }
 
-// A sender that the policy rejects creates no state at the inbox and only rate-limited log lines. Its outbox still
-// dead-letters the messages, and delivery resumes once it is allowed.
+// A sender that the policy rejects creates no state at the inbox, and its log lines are rate-limited. Its messages
+// become dead letters, and delivery resumes once the policy allows the sender.
 func TestForbiddenSender(t *testing.T) {
 	t.Parallel()
 	w := newNetwork()
