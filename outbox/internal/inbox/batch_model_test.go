@@ -17,7 +17,7 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
-// journalInbox is an Inbox that can restart, together with the effects that a model expects of its handler.
+// journalInbox is a restartable Inbox with the effects that the model expects.
 type journalInbox struct {
 	*Inbox
 	dir         string
@@ -100,7 +100,7 @@ func (s *streamModel) drawBatch(t *rapid.T) codec.OutboxBatch {
 	return batch
 }
 
-// apply settles the new items of a batch, and returns the verdict and the effects.
+// apply updates the model with a batch, and returns the expected verdict and effects.
 func (s *streamModel) apply(batch codec.OutboxBatch, failOn string) (_ codec.OutboxVerdict, effects []string) {
 	if batch.First > s.last+1 {
 		return codec.OutboxGap, nil
@@ -155,7 +155,7 @@ func (s *streamModel) deliver(t *rapid.T, b *journalInbox) {
 func TestEachMessageOfAStreamTakesEffectOnceAndInOrder(t *testing.T) {
 	checkJournalInbox(t, func(t *rapid.T, b *journalInbox) {
 		streams := []*streamModel{{from: "a", id: [16]byte{1}}, {from: "a", id: [16]byte{2}}, {from: "b", id: [16]byte{1}}}
-		for range 20 { // too few for a watermark to drop skipped ranges
+		for range 20 { // few enough that the watermark keeps all skipped ranges
 			if rapid.IntRange(0, 9).Draw(t, "restart") == 9 {
 				b.restart(t)
 			}

@@ -138,7 +138,7 @@ func TestSlowHandlerCannotCommitAfterItsSenderWasForgotten(t *testing.T) {
 	})
 }
 
-// The watermark that a slow handler would advance does not cover the earlier message if that commit has failed.
+// If an earlier message's commit has failed, a slow handler must not advance the watermark past that message.
 func TestSlowHandlerCannotCommitPastALostMessage(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newReceiver(t, slowJournal, Config{Concurrent: true})

@@ -35,7 +35,6 @@ func message(body string) codec.OutboxItem {
 	return codec.OutboxItem{Put: time.UnixMilli(1), Topic: "topic", Body: []byte(body)}
 }
 
-// openWithMaxStreams opens an Inbox that tracks at most the given number of streams.
 func openWithMaxStreams(t *testing.T, dir string, streams int) *Inbox {
 	t.Helper()
 	return new(fakeNode).open(t, dir, journal, Config{NoSync: true, maxStreams: streams})

@@ -148,9 +148,9 @@ func TestReservationBacksOffWhileJobsAreLong(t *testing.T) {
 			reserved               bool
 		}{
 			{0, 999, 30, false},
-			{29, 1, 0, false}, // suspended for as long as the last wait
+			{29, 1, 0, false}, // after a timeout, reserve fails immediately for an equally long period
 			{1, 999, 60, false},
-			{60, 30, 30, true}, // the jobs are still long, so the timeout stays
+			{60, 30, 30, true}, // a long wait does not reset the doubled timeout
 			{0, 999, 120, false},
 			{120, 29, 29, true},
 			{0, 999, 30, false},

@@ -15,12 +15,12 @@ type jobKey struct {
 	id   byte
 }
 
-// jobMachine delivers attempts of jobs and queries about them in any order.
+// jobMachine delivers job attempts and result queries in any order.
 type jobMachine struct {
 	*journalInbox
 	member  *groupMember
 	handled map[jobKey]bool
-	results map[attemptKey]codec.AttemptState // of the attempts that have failed or that a query has closed
+	results map[attemptKey]codec.AttemptState // attempts that failed or that a query closed
 }
 
 // drawAttempt returns one of the few attempts of a job, so that repetitions are frequent.
@@ -81,7 +81,7 @@ func (m *jobMachine) query(t *rapid.T) {
 	}
 }
 
-// start models a new instance of the node, which has the receipts but not the other results.
+// start simulates a restart of the node, which keeps receipts but forgets unsuccessful attempts.
 func (m *jobMachine) start() {
 	m.name = rand.Text()
 	m.member, m.results = newGroupMember(m.Inbox, nil, 0), make(map[attemptKey]codec.AttemptState)

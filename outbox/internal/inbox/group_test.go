@@ -12,7 +12,7 @@ import (
 
 func testMember(t *testing.T, node *fakeNode) *groupMember {
 	b := node.open(t, "", func(context.Context, *Tx, Message) error { return nil }, Config{maxStreams: 16})
-	b.name = rand.Text() // a separate node, so that it inherits nothing from other tests
+	b.name = rand.Text() // a unique node name, so that no state is inherited from other tests
 	return newGroupMember(b, nil, 0)
 }
 
@@ -92,7 +92,6 @@ func TestResultsAreEvictedFromTheSenderWithTheMost(t *testing.T) {
 	}
 }
 
-// countReceipts returns the number of receipts in b.
 func countReceipts(b *Inbox) (n int) {
 	_ = b.View(func(tx *Tx) error {
 		for k := range tx.Range(receiptBucket, nil) {
@@ -105,7 +104,7 @@ func countReceipts(b *Inbox) (n int) {
 	return n
 }
 
-// A deposed leader can send a job long after its successor has closed the attempt.
+// A deposed leader can send a job long after its successor has closed the attempt. The job must not start.
 func TestFailuresDoNotEvictAClosedAttempt(t *testing.T) {
 	m := testMember(t, new(fakeNode))
 	late := codec.OutboxJob{ID: [16]byte{1}, Attempt: 1 << 60}
@@ -120,7 +119,7 @@ func TestFailuresDoNotEvictAClosedAttempt(t *testing.T) {
 	}
 }
 
-// The sender repeats a query whose reply was lost.
+// A sender may repeat a query after the receipt was evicted. The job must not be reported as never started.
 func TestRepeatedQueryAfterTheReceiptWasEvicted(t *testing.T) {
 	m := testMember(t, new(fakeNode))
 	for id := range byte(40) {

@@ -30,7 +30,6 @@ func (*fakeNode) Reserve(string, func(context.Context, string, []byte) ([]byte, 
 
 func (n *fakeNode) AllowsSome(context.Context, string) bool { return !n.forbidsAll }
 
-// open opens an Inbox that is closed when the test finishes.
 func (n *fakeNode) open(t *testing.T, dir string, h Handler, cfg Config) *Inbox {
 	t.Helper()
 	cfg.HandleTimeout, cfg.GroupTimeout = time.Hour, time.Hour
