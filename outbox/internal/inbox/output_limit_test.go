@@ -96,7 +96,7 @@ func TestSlowHandlerStoresItsResult(t *testing.T) {
 }
 
 func TestHandlingStopsOnceResultsFillHalfOfTheReply(t *testing.T) {
-	for size, want := range map[int]uint64{243: 3, 244: 2} { // each result takes 13 more bytes
+	for size, want := range map[int]uint64{243: 3, 244: 2} { // each result has 13 bytes of overhead
 		runSimulated(t, fmt.Sprint(size), func(t *testing.T) {
 			r := newReceiver(t, sizedResult, Config{})
 			items := slices.Repeat([]codec.OutboxItem{withResult(strconv.Itoa(size), 1000)}, 5)
@@ -113,7 +113,7 @@ func TestOversizedReplyIsShortenedFromTheEnd(t *testing.T) {
 	}
 	limit := int64(1000)
 	for _, want := range []string{"4 [{2 2} {4 4}] 2 boom", "3 [{2 2}] 2 ", "2 [{2 2}] 1 ", "1 [] 1 ", "0 [] 0 "} {
-		for range 2 { // the second time with exactly the size of the reply
+		for range 2 { // the second pass sets the limit to the reply's exact size
 			body, _ := (&op{reply: full, maxReply: limit}).encodeReply()
 			got, err := codec.ParseOutboxReply(body)
 			if err != nil {

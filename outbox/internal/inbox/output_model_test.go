@@ -14,7 +14,7 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
-// sizedResult is a handler whose result has as many bytes as the body specifies.
+// sizedResult is a handler that reads the size of its result from the body.
 func sizedResult(_ context.Context, tx *Tx, m Message) error {
 	size, err := strconv.Atoi(string(m.Body))
 	tx.SetResult(bytes.Repeat([]byte{byte(m.Seq)}, size))

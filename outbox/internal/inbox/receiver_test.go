@@ -135,13 +135,11 @@ func newReceiver(t *testing.T, h Handler, cfg Config) receiver {
 	return newNode().open(t, "", h, cfg)
 }
 
-// runSimulated is t.Run in simulated time.
 func runSimulated(t *testing.T, name string, test func(*testing.T)) {
 	t.Helper()
 	t.Run(name, func(t *testing.T) { synctest.Test(t, test) })
 }
 
-// answer is the outcome of a request.
 type answer[T any] struct {
 	value T
 	err   error
@@ -173,7 +171,7 @@ func (r receiver) encode(v interface{ Append([]byte) ([]byte, error) }) []byte {
 	return body
 }
 
-// testStream differs from the IDs of newJob, because streams and jobs share the keys of runs.
+// testStream must differ from every newJob ID, because the Inbox tracks running streams and jobs in one key space.
 var testStream = codec.OutboxStream{0xff}
 
 func batchAt(first uint64, items ...codec.OutboxItem) codec.OutboxBatch {
@@ -239,7 +237,8 @@ func wantEqual[T comparable](t *testing.T, what string, got, want T) {
 	}
 }
 
-// start runs fn in a goroutine until the bubble is idle. The returned function waits for its result.
+// start runs fn in a goroutine and returns once all goroutines are blocked. The returned function waits for fn's
+// result.
 func start[T any](fn func() T) (wait func() T) {
 	done := make(chan T, 1)
 	go func() { done <- fn() }()
@@ -255,7 +254,8 @@ func (r receiver) startJob(ctx context.Context, job *codec.OutboxJob) func() ans
 	return start(func() answer[codec.OutboxResult] { return r.dispatch(ctx, job) })
 }
 
-// slowJournal is journal after a delay, which is the body if that is a duration. The body "fail" makes it fail.
+// slowJournal calls journal. If the body is a duration, it first sleeps that long. If the body is "fail", it fails
+// instead.
 func slowJournal(ctx context.Context, tx *Tx, m Message) error {
 	if string(m.Body) == "fail" {
 		return errors.New("the handler has failed")

@@ -28,12 +28,12 @@ func TestHandlerErrorsReachTheSender(t *testing.T) {
 		err  error
 		exit func()
 
-		verdict    codec.OutboxVerdict // of a message for the node
+		verdict    codec.OutboxVerdict // expected for a message addressed to the node
 		note       codec.OutboxNote
 		pause      time.Duration
 		unreported bool
-		status     codec.Status       // with which a job is rejected
-		answer     codec.AttemptState // to a job that is not rejected
+		status     codec.Status       // expected rejection of a job
+		answer     codec.AttemptState // expected reply to a job that is not rejected
 		queried    codec.AttemptState
 
 		failures, deferrals uint64

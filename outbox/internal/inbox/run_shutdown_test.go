@@ -13,7 +13,8 @@ import (
 	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
-// tripError exceeds the time that a shutdown reserves for the round trip of a groupContext.
+// tripError is the unit to which durations are rounded. Rounding hides the time that shutdown reserves for
+// groupContext's simulated round trip.
 const tripError = 10 * time.Millisecond
 
 // drain shuts the Inbox down as its mailbox does, and returns the number of interrupted handlers. A limit of 0 means
@@ -110,7 +111,7 @@ func TestShutdownKeepsAResultUntilItsSenderCollectsIt(t *testing.T) {
 		want              time.Duration
 	}{
 		{"collected", false, true, time.Second},
-		{"not collected", false, false, 4 * time.Second}, // 3 s and four round trips, of which 1 s has passed
+		{"not collected", false, false, 4 * time.Second}, // 3 s plus four round trips, minus the 1 s that has passed
 		{"own outbox", true, false, 0},
 	} {
 		runSimulated(t, tc.name, func(t *testing.T) {

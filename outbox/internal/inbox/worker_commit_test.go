@@ -79,7 +79,7 @@ func TestFinishedJobDoesNotWaitForASlowHandlerBehindIt(t *testing.T) {
 			if next == "job" {
 				defer r.startJob(group, newJob(2, "500ms"))()
 			} else {
-				r.served["front"] = 10 // the job is first in the queue
+				r.served["front"] = 10 // lowers this sender's priority, so that the job goes first
 				defer r.startSend("front", batchAt(1, message("500ms")))()
 			}
 			release()
