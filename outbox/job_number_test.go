@@ -12,7 +12,8 @@ import (
 	"github.com/parley-mesh/parley/outbox/internal/delivery"
 )
 
-// untilClockIsSet is how long a test must sleep in simulated time, which starts in 2000.
+// untilClockIsSet advances simulated time, which starts in 2000, to a date at which the outbox considers the clock to
+// be set.
 const untilClockIsSet = 30 * 365 * 24 * time.Hour
 
 // putUnique is like put, but requests a unique ID, as a Put on behalf of a client does.
@@ -26,7 +27,7 @@ func putUnique(t testing.TB, o *Outbox, node, body string, opts ...Options) ID {
 	return id
 }
 
-// Both nodes store in the same microsecond.
+// The IDs must differ even though both nodes store their messages in the same microsecond.
 func TestUniqueIDsMatchNothingOnAnotherNode(t *testing.T) {
 	for _, skip := range []time.Duration{0, untilClockIsSet} {
 		synctest.Test(t, func(t *testing.T) {
@@ -114,7 +115,7 @@ func TestJobIDsOfBusyNodesDiffer(t *testing.T) {
 
 func TestNumberAfterJump(t *testing.T) {
 	now := time.Date(2030, 1, 1, 0, 0, 0, 0, time.UTC)
-	const want = 762861300893253417 // pins nodeOffset
+	const want = 762861300893253417 // detects any change to nodeOffset
 	if got := numberAfterJump("node1", 17, now); got != want {
 		t.Errorf("with a correct clock: got %d, want %d", got, uint64(want))
 	}

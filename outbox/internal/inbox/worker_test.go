@@ -39,7 +39,8 @@ func TestStreamedBatchWaitsForThoseBeforeIt(t *testing.T) {
 	})
 }
 
-// The reply to an earlier batch can be sent after the handler for a later one has failed.
+// The handler fails for the second batch, and the first batch is then repeated. The failure must still be reported
+// without running the handler again.
 func TestAnswerToAnEarlierBatchDoesNotHideAFailure(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -63,14 +64,14 @@ func TestAnswerToAnEarlierBatchDoesNotHideAFailure(t *testing.T) {
 			return codec.ParseOutboxReply(answer)
 		}
 		_, _ = send(1)
-		_, _ = send(2) // it is rejected as busy while the handler runs
+		_, _ = send(2) // rejected as busy while the handler runs
 		time.Sleep(time.Minute)
 		_, _ = send(1)
 		reply, err := send(2)
 		if err != nil || reply.Note != codec.NoteNever || calls.Load() != 1 {
 			t.Errorf("got %d handler calls and %+v, %v, want 1 call and NoteNever", calls.Load(), reply, err)
 		}
-		time.Sleep(time.Minute) // lets a second call finish
+		time.Sleep(time.Minute) // lets an unexpected second call finish
 	})
 }
 

@@ -100,7 +100,7 @@ type script struct {
 
 var errRollback = errors.New("rollback")
 
-// name returns one of few strings, whose bytes resemble the separators and lengths of the layout.
+// name returns a short random name made of bytes that the key layout also uses as separators and lengths.
 func (s *script) name(maxSize int) []byte {
 	name := make([]byte, 1+s.IntN(maxSize))
 	for i := range name {

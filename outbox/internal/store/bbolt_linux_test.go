@@ -27,7 +27,8 @@ func TestBboltLocksWithFlock(t *testing.T) {
 	check(t, tryLock())
 }
 
-// When the file cannot grow, fsutil.IsFull needs the text of the system's error, and rollbackGuard the log message.
+// When the file cannot grow, fsutil.IsFull relies on the text of the system's error, and rollbackGuard relies on
+// bbolt's log message.
 func TestBboltReportsAFailureToGrow(t *testing.T) {
 	s := openSample(t)
 	check(t, s.db.Close())
@@ -68,7 +69,7 @@ func TestBboltBeginPanicsWithItsLocksHeld(t *testing.T) {
 	}
 }
 
-// guarded turns the memory fault of reading a truncated file into an error.
+// The function guarded turns the memory fault from reading a truncated file into an error.
 func TestBboltFaultsOnATruncatedFile(t *testing.T) {
 	s := openSample(t)
 	err := s.View(func(tx *bbolt.Tx) error {

@@ -130,7 +130,7 @@ func readPages(t *testing.T, s *Store) (p *pages, all []entry) {
 	return p, all
 }
 
-// privateField returns a pointer to a field of db, which has no public way to inject I/O errors.
+// privateField returns a pointer to an unexported field of db. Tests use it to inject I/O errors.
 func privateField[T any](db *bbolt.DB, names ...string) *T {
 	v := reflect.ValueOf(db).Elem()
 	for _, name := range names {
@@ -139,7 +139,7 @@ func privateField[T any](db *bbolt.DB, names ...string) *T {
 	return reflect.NewAt(v.Type(), v.Addr().UnsafePointer()).Interface().(*T)
 }
 
-// failWrites makes db find the disk full when it writes a meta page, or else when it writes any other page.
+// failWrites makes db's page writes fail with ENOSPC: meta pages if ofMeta is true, and all other pages otherwise.
 func failWrites(db *bbolt.DB, ofMeta bool) {
 	*privateField[func([]byte, int64) (int, error)](db, "ops", "writeAt") = func(b []byte, offset int64) (int, error) {
 		if isMeta := offset < int64(2*os.Getpagesize()); isMeta == ofMeta {
@@ -185,8 +185,8 @@ func TestBboltPageLayout(t *testing.T) {
 	}
 }
 
-// orphans.go recognizes a leaf without its header, because its element table fits into one page and its data follows
-// without gaps.
+// orphans.go can recognize a leaf page that has lost its header only if the element table fits into one page and the
+// data follows without gaps.
 func TestBboltPacksLeaves(t *testing.T) {
 	s := openSample(t)
 	p, all := readPages(t, s)
@@ -218,7 +218,7 @@ func TestBboltSplitsALeafOfFiveLargeValues(t *testing.T) {
 	})
 }
 
-// verifyPages ignores unreachable pages, and PunchUnused erases them. They must not contain a freelist.
+// verifyPages ignores unreachable pages and PunchUnused erases them, so bbolt must not keep a freelist there.
 func TestBboltNeedsOnlyReachablePages(t *testing.T) {
 	s := openSample(t)
 	p, want := readPages(t, s)
@@ -276,8 +276,8 @@ func TestBboltFileGrowth(t *testing.T) {
 	}
 }
 
-// beginLocked detects an overwritten file, and Store.write an uncertain commit, by transaction IDs. Recheck needs an
-// empty commit to reach the disk.
+// beginLocked uses transaction IDs to detect an overwritten file, and Store.write uses them to detect an uncertain
+// commit. Recheck relies on bbolt writing even an empty commit to disk.
 func TestBboltTransactionIDs(t *testing.T) {
 	s := openSample(t)
 	before, _ := readPages(t, s)
@@ -301,8 +301,8 @@ func TestBboltTransactionIDs(t *testing.T) {
 	}
 }
 
-// rollbackGuard recognizes a failed step of Commit by the first word of bbolt's log message, which must precede the
-// rollback. Otherwise bbolt panics in its own goroutine, and crashes this test.
+// rollbackGuard identifies a failed step of Commit by the first word of bbolt's log message. If that message does not
+// precede the rollback, bbolt panics in its own goroutine and crashes this test.
 func TestBboltLogsBeforeItRollsBack(t *testing.T) {
 	for step, inject := range map[string]func(*bbolt.DB){
 		"spilling":  func(db *bbolt.DB) { db.MaxSize = 1 },
@@ -346,7 +346,7 @@ func TestBboltKeepsTheTextOfWriteErrors(t *testing.T) {
 	})
 }
 
-// guarded can report a damaged page only if bbolt panics in the calling goroutine.
+// The function guarded can report a damaged page only if bbolt panics in the calling goroutine.
 func TestBboltPanicsOnADamagedPage(t *testing.T) {
 	s := openSample(t)
 	damageSampleBucket(t, s)
@@ -357,7 +357,7 @@ func TestBboltPanicsOnADamagedPage(t *testing.T) {
 	update(t, s, func(tx *bbolt.Tx) { EnsureBucket(tx, []byte("other")) })
 }
 
-// verifyFile opens an unverified file read-only to lock it, so that must not read the tree.
+// verifyFile locks an unverified file by opening it read-only, so a read-only open must not read the tree.
 func TestBboltReadOnlyOpenReadsOnlyMetaPages(t *testing.T) {
 	s := openSample(t)
 	damageSampleBucket(t, s)
@@ -381,7 +381,7 @@ func TestBboltErrorsForInvalidMetaPages(t *testing.T) {
 	}
 }
 
-// ErrInUse depends on bbolt's file lock, and verifyFile on a reader's lock excluding writers.
+// ErrInUse depends on bbolt's file lock. verifyFile also requires a reader's lock to exclude writers.
 func TestBboltReadersAndWritersExcludeEachOther(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		path := filepath.Join(t.TempDir(), fileName)

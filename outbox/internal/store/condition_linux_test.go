@@ -20,7 +20,7 @@ func wantDisabled(t *testing.T, err error, how string) {
 	}
 }
 
-// The clock of a bubble stands still, so each read below directly follows a verification.
+// Simulated time stands still, so the read must notice the truncation without waiting for verifyInterval.
 func TestReadNoticesATruncationImmediately(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := openSample(t)

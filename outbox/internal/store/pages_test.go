@@ -109,7 +109,7 @@ func FuzzPages(f *testing.F) {
 		b := append([]byte(nil), sound...)
 		for c := changes; len(c) >= 4; c = c[4:] {
 			at := int(c[0])<<16 | int(c[1])<<8 | int(c[2])
-			if at %= len(b); at >= 2*page { // the two meta pages have a checksum
+			if at %= len(b); at >= 2*page { // skip the two meta pages, which have checksums
 				b[at] ^= c[3]
 			}
 		}

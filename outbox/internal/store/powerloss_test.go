@@ -19,7 +19,7 @@ func snapshotWithBucket(t *testing.T, bucket string) *bbolt.Tx {
 	tx, err := db.Begin(false)
 	Must(err)
 	t.Cleanup(func() {
-		_ = tx.Rollback() // the Store may have done it
+		_ = tx.Rollback() // the Store may already have rolled it back
 		Must(db.Close())
 	})
 	return tx
@@ -41,7 +41,8 @@ func bucketsAfterRestart(dir string) string {
 	return strings.Join(names, ", ")
 }
 
-// The disk cannot record bbolt's own writes, so the commit whose sync has failed comes from another database.
+// powerloss.Disk cannot record bbolt's own writes, so a snapshot of another database stands in for the commit whose
+// sync failed.
 func TestReplacementAfterAFailedSyncSurvivesPowerLoss(t *testing.T) {
 	dir := t.TempDir()
 	disk := powerloss.NewDisk(dir)

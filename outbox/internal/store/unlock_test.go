@@ -26,7 +26,8 @@ func startProcesses(t *testing.T) (starting context.Context, wait func()) {
 	return starting, wg.Wait
 }
 
-// In simulated time, lockWait expires before a child releases its inherited lock.
+// A starting child must not keep a closed file locked. Simulated time makes lockWait expire immediately, so Open cannot
+// hide a leaked lock by waiting.
 func TestOpenWhileProcessesStart(t *testing.T) {
 	dir := t.TempDir()
 	starting, wait := startProcesses(t)

@@ -10,7 +10,8 @@ import (
 	"testing"
 )
 
-// bbolt closes a file that it cannot read without unlocking it.
+// bbolt closes an unreadable file without unlocking it. openFile must unlock it, or a starting child process would keep
+// the lock.
 func TestFailedOpenLeavesNoLock(t *testing.T) {
 	path := filepath.Join(t.TempDir(), fileName)
 	if err := os.WriteFile(path, make([]byte, 64<<10), 0o600); err != nil {
