@@ -68,10 +68,10 @@ func TestNoMessageWaitsBehindARemovedOne(t *testing.T) {
 			t.Errorf("while the receiver responds: got %+v, want Behind %v", e, ids[1])
 		}
 
-		f.Cut("w1") // so that it cannot confirm the gap
+		f.Cut("w1") // w1 cannot confirm the next removal
 		remove(ids[1])
 		hadReason := false
-		for range 1200 { // until the receiver is declared failed, which stops the attempts
+		for range 1200 { // long enough for w1 to be declared failed, which stops the attempts
 			time.Sleep(100 * time.Millisecond)
 			e := f.show(ids[3])
 			if e.Behind == ids[1] {

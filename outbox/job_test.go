@@ -65,7 +65,7 @@ func (f *farm) retry(id outbox.ID) {
 	}
 }
 
-// repeater starts w1, whose result for "3 a" is "aaa".
+// repeater starts a worker w1 whose jobs take d and repeat a text: the body "3 a" yields "aaa".
 func (f *farm) repeater(d time.Duration) {
 	cfg := f.config("w1")
 	cfg.Handler = unicast.HandlerFunc(func(ctx context.Context, m unicast.Message) ([]byte, error) {
@@ -158,7 +158,7 @@ func TestLargestJobFitsWithAllOptions(t *testing.T) {
 	})
 }
 
-// Transferring the result takes longer than the timeout for an unresponsive member.
+// The result must not be resent, although its transfer outlasts the timeout for an unresponsive member.
 func TestLargeResultIsSentOnceOverLowBandwidthLink(t *testing.T) {
 	toNodeAndGroup(t, func(t *testing.T, f *farm, to string) {
 		f.repeater(2 * time.Second)

@@ -31,9 +31,9 @@ type Fault int
 
 const (
 	NoFault            Fault = iota
-	NotAppended              // the leader knows that nothing was stored
-	UncertainLost            // the leader does not learn that nothing was stored
-	UncertainCommitted       // the leader does not learn that the changes were stored
+	NotAppended              // nothing was stored, and the leader knows it
+	UncertainLost            // nothing was stored, but the leader cannot tell
+	UncertainCommitted       // the changes were stored, but the leader cannot tell
 )
 
 func NewFakeLog(contents *memkv.Map) *FakeLog {
@@ -94,7 +94,6 @@ func (j *fakeJournal) Space(growth int64) (forJobs, forResults int64) {
 	return free, free + j.Capacity.Load()/8
 }
 
-// Size returns the size of the committed contents.
 func (l *FakeLog) Size() int64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()

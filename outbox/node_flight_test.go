@@ -109,7 +109,7 @@ func (p *pair) flush(effects int) {
 	}
 }
 
-// deliver delivers a backlog over link. It returns the time, and the traffic as a multiple of the payload.
+// deliver sends a backlog over link. It returns the elapsed time, and the ratio of traffic to payload.
 func (p *pair) deliver(link parleytest.Link, count, size int) (took time.Duration, traffic float64) {
 	p.t.Helper()
 	p.start("b")
@@ -227,7 +227,7 @@ func TestMessageRemovedBehindAStuckOneIsNotHandled(t *testing.T) {
 	}
 }
 
-// A concurrent Inbox detaches a slow handler from its worker goroutine.
+// A concurrent Inbox detaches a slow handler from its worker goroutine. That must not cause any batch to be resent.
 func TestOccasionallySlowHandlerCausesNoResend(t *testing.T) {
 	onPair(t, func(t *testing.T, p *pair) {
 		p.inbox.Concurrent = true
@@ -361,7 +361,7 @@ func TestCustomSenderGetsAllBatchesWithEnoughTime(t *testing.T) {
 		p.out = out
 		p.start("b")
 		p.SetLink("own", "b", lowBandwidthLink)
-		p.put(2, 1<<20) // each takes over 40 s
+		p.put(2, 1<<20) // each takes over 40 s to transmit
 		p.flush(2)
 		if calls, batches := sender.calls.Load(), out.Stats().Batches; calls != int64(batches) || calls > 6 {
 			t.Errorf("%d calls for %d batches, want equal numbers of at most 6", calls, batches)
