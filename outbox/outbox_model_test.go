@@ -45,7 +45,7 @@ type machine struct {
 	inDir    string
 	inAlive  *atomic.Bool // false once the current Inbox has crashed
 
-	lose    atomic.Int64 // upcoming requests to lose; alternately the request or its reply
+	lose    atomic.Int64 // upcoming calls that lose their request or, alternately, their reply
 	fail    atomic.Int64 // upcoming handler calls that fail
 	refuse  atomic.Int64 // upcoming handler calls that return ErrNotNow
 	mu      sync.Mutex
@@ -238,7 +238,7 @@ func (m *machine) put(rt *rapid.T) {
 	}
 }
 
-// late redelivers a random earlier request.
+// late redelivers a random earlier request, like a delayed packet.
 func (m *machine) late(rt *rapid.T) {
 	m.mu.Lock()
 	copies := m.copies

@@ -408,7 +408,7 @@ func twoHoursLater(t *testing.T, dir string) {
 	})
 }
 
-// expiredAll waits until every message that is due has expired.
+// expiredAll waits until the outbox has processed all overdue expirations.
 func (o *Outbox) expiredAll(t *testing.T) {
 	t.Helper()
 	testwait.For(t, "all due messages have expired", func() bool {
@@ -418,8 +418,8 @@ func (o *Outbox) expiredAll(t *testing.T) {
 	})
 }
 
-// An expired message that was sent to an absent receiver becomes a dead letter with the reason Unknown. The receiver
-// may still return later.
+// If a message was sent and its receiver then disappears, the message expires with the reason Unknown. Delivery resumes
+// when the receiver returns.
 func TestExpiredUnknown(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

@@ -113,7 +113,7 @@ func TestRepeatedPutSucceedsWhenFull(t *testing.T) {
 			t.Errorf("Put of a new message = %v, want a FullError", err)
 		}
 	})
-	// A repeat needs no disk space, but the Puts that share its commit do.
+	// The first commit fails on a full disk. The repeated Put needs no space, so it must still succeed.
 	t.Run("on the disk", func(t *testing.T) {
 		o := newNetwork().node("node1").open(t, t.TempDir(), Config{noSync: true})
 		first, commits := put(t, o, "node2", body, Options{Key: "k"}), 0

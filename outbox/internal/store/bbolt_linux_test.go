@@ -69,7 +69,7 @@ func TestBboltBeginPanicsWithItsLocksHeld(t *testing.T) {
 	}
 }
 
-// The function guarded turns the memory fault from reading a truncated file into an error.
+// [Guarded] turns the memory fault from reading a truncated file into an error.
 func TestBboltFaultsOnATruncatedFile(t *testing.T) {
 	s := openSample(t)
 	err := s.View(func(tx *bbolt.Tx) error {

@@ -346,7 +346,7 @@ func TestBboltKeepsTheTextOfWriteErrors(t *testing.T) {
 	})
 }
 
-// The function guarded can report a damaged page only if bbolt panics in the calling goroutine.
+// [Guarded] can report a damaged page only if bbolt panics in the calling goroutine.
 func TestBboltPanicsOnADamagedPage(t *testing.T) {
 	s := openSample(t)
 	damageSampleBucket(t, s)
