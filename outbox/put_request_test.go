@@ -13,7 +13,7 @@ import (
 	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
-// forward stores a message on behalf of origin. Deduplication does not depend on the kind of receiver.
+// forward stores a message on behalf of origin. It addresses a node, because deduplication works the same for groups.
 func forward(t *testing.T, o *Outbox, origin string, session, number, floor uint64) (ID, error) {
 	extra := wiring.PutOptions{Origin: origin, Request: wiring.PutRequest{Session: session, Number: number, Floor: floor}}
 	return o.putWith(t.Context(), "away", "job", []byte("x"), Options{Attempts: 1}, extra)

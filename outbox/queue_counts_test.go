@@ -2,8 +2,8 @@ package outbox
 
 import "testing"
 
-// checkUnqueuedCounts verifies that the counts per receiver add up to the totals. It runs after every test that opens
-// an Outbox, which covers damaged files and full disks.
+// checkUnqueuedCounts verifies that the counts per receiver add up to the totals. fakeNode.open calls it during
+// cleanup, so it also covers damaged files and full disks.
 func checkUnqueuedCounts(t testing.TB, o *Outbox) {
 	o.mu.Lock()
 	defer o.mu.Unlock()

@@ -6,8 +6,8 @@ import (
 	"time"
 )
 
-// The doctor treats a queue with a running message as healthy, so a retry of a deferred job counts only after
-// deferTime.
+// The doctor treats a queue with a running job as healthy. A job that keeps deferring itself must not look healthy, so
+// its retry counts as running only after deferTime.
 func TestDeferredJobCountsAsRunningOnlyAfterDeferTime(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := &pool{bound: make(map[uint64]*task), retries: map[uint64]*retry{2: {deferred: true}, 3: {}}}

@@ -28,7 +28,7 @@ var fileChanges = map[string]func(path string, older []byte) error{
 		return errors.Join(os.Remove(path), os.WriteFile(path, older, 0o600))
 	},
 	"overwritten": func(path string, older []byte) error { return overwrite(path, older) },
-	"overwritten, truncated or lost": func(path string, older []byte) error { // bbolt panics in Begin
+	"overwritten, truncated or lost": func(path string, older []byte) error { // makes bbolt panic in Begin
 		return overwrite(path, make([]byte, len(older)))
 	},
 }

@@ -86,7 +86,6 @@ func TestKill(t *testing.T) {
 	h.verify(killed)
 }
 
-// A killHarness holds the directory and cluster settings that the processes of one run share.
 type killHarness struct {
 	t                  *testing.T
 	dir, seed, cluster string
@@ -125,13 +124,11 @@ func kill(cmd *exec.Cmd) {
 	_ = cmd.Wait()
 }
 
-// lines returns the number of lines in a child's log file.
 func (h *killHarness) lines(log string) int {
 	b, _ := os.ReadFile(filepath.Join(h.dir, log))
 	return bytes.Count(b, []byte("\n"))
 }
 
-// read returns the set of lines of a log.
 func (h *killHarness) read(log string) map[string]bool {
 	f, err := os.Open(filepath.Join(h.dir, log))
 	if err != nil {
