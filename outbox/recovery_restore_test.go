@@ -26,8 +26,8 @@ func restoreFile(t *testing.T, path string, content []byte) {
 	}
 }
 
-// TestRandomRestores restores either side from any earlier backup, also from one that a later restore has
-// discarded. Simulated time starts in 2000, which counts as an unset clock, so half of the runs skip ahead.
+// TestRandomRestores restores the sender or the receiver from any earlier backup, even one whose state a later restore
+// has discarded. Simulated time starts in 2000, which counts as an unset clock, so half of the runs skip ahead.
 func TestRandomRestores(t *testing.T) {
 	testwait.Heavy(t)
 	for run := range testwait.Size(12, 400) {
@@ -126,8 +126,8 @@ func testRandomRestores(t *testing.T, name string) {
 	deliver()
 }
 
-// If the clock was set back, new numbers can lie below the receiver's watermark, and later ones above it.
-// The sender must learn that watermark before it offers them.
+// If the clock was set back, a restored sender's new sequence numbers can lie on both sides of the receiver's
+// watermark. The sender must learn the watermark before it sends those messages.
 func TestRestoredOutboxAsksForTheWatermarkFirst(t *testing.T) {
 	t.Parallel()
 	w, dir := newNetwork(), t.TempDir()
@@ -216,7 +216,7 @@ func TestRestoredMessageWhoseSkipIsForgottenRunsAgain(t *testing.T) {
 		var ran atomic.Int64
 		w.node("node2").inbox(t, "", func(_ context.Context, _ *Tx, m Message) error {
 			if string(m.Body) == "last" && !postponed.Swap(true) {
-				return ErrNotNow // the next batch acknowledges all skips
+				return ErrNotNow // forces another batch, which acknowledges all skips
 			}
 			if string(m.Body) == "removed" {
 				ran.Add(1)

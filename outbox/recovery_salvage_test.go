@@ -33,7 +33,7 @@ func TestSalvageTruncatedFile(t *testing.T) {
 	t.Parallel()
 	dir := closedOutbox(t, 10)
 	var size int64
-	edit(t, dir, func(tx *bbolt.Tx) error { // too large for the free pages, so it goes to the end
+	edit(t, dir, func(tx *bbolt.Tx) error { // append a value that is too large for the free pages
 		size = tx.Size()
 		return tx.Bucket(bucketDeadLetters).Put([]byte("filler"), make([]byte, 2*size))
 	})
@@ -60,7 +60,8 @@ func TestSalvageMisplacedBucket(t *testing.T) {
 	}
 }
 
-// A bit flip in the name of the queues bucket makes every queue a misplaced bucket.
+// A bit flip in the name of the queues bucket makes every queue look misplaced. All messages must still be accounted
+// for.
 func TestSalvageDamagedBucketName(t *testing.T) {
 	t.Parallel()
 	dir := closedOutbox(t, 3)

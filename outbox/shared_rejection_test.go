@@ -52,7 +52,6 @@ func (f *farm) setPolicy(n *parley.Node, policy string) {
 	}
 }
 
-// wantStateAfter checks the jobs once the given time has passed.
 func (f *farm) wantStateAfter(d time.Duration, state outbox.JobState, why string, ids ...outbox.ID) {
 	f.t.Helper()
 	time.Sleep(d)

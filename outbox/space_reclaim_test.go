@@ -30,7 +30,8 @@ func deadLetterAll(t *testing.T, o *Outbox, ids []ID) {
 	}
 }
 
-// Each failed commit verifies the whole file, which blocks deliveries and Close.
+// Close must attempt few commits on a full disk, because each failed commit verifies the whole file and blocks Close
+// and deliveries.
 func TestFailedCleanupIsNotRetriedPerReceiver(t *testing.T) {
 	t.Parallel()
 	o := newNetwork().node("node1").open(t, t.TempDir(), Config{noSync: true})
@@ -52,7 +53,7 @@ func TestFailedCleanupIsNotRetriedPerReceiver(t *testing.T) {
 	if err := o.Close(); err != nil {
 		t.Fatal(err)
 	}
-	if n := failedInClose.Load(); n > 2 { // one by Close, and one of a round already in progress
+	if n := failedInClose.Load(); n > 2 { // one from Close, and one from a cleanup already in progress
 		t.Errorf("%d commits failed during Close, want at most 2", n)
 	}
 }
@@ -80,7 +81,7 @@ func TestCloseLeavesManyLettersToTheNextOutbox(t *testing.T) {
 	if err := o.Close(); err != nil {
 		t.Fatal(err)
 	}
-	if n := moves.Load(); n > movesInClose+2 { // plus a round already in progress, and saving the clock
+	if n := moves.Load(); n > movesInClose+2 { // plus a cleanup already in progress, and the commit that saves the clock
 		t.Errorf("Close took %d commits, want at most %d", n, movesInClose+2)
 	}
 

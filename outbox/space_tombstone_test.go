@@ -75,7 +75,7 @@ func remove(t *testing.T, o *Outbox, id ID) {
 	}
 }
 
-// Another program fills the disk again after each step.
+// Delivery must succeed although another program refills the disk before each restart.
 func TestDeliveryOnDiskFilledByOtherPrograms(t *testing.T) {
 	testwait.Heavy(t)
 	for _, c := range []struct{ messages, size int }{{2000, 100}, {200, 3000}, {21, 100_000}, {7, 1 << 20}} {
@@ -119,8 +119,8 @@ func TestDeliveryOnDiskFilledByOtherPrograms(t *testing.T) {
 	}
 }
 
-// Once its unused pages are deallocated, a file on a full disk cannot commit at all, as on a copy-on-write file
-// system.
+// Open must succeed even if no commit can. Deallocating the file's unused pages on a full disk imitates a copy-on-write
+// file system.
 func TestOpenWithoutSpaceForAnyCommit(t *testing.T) {
 	disk, w := smallDisk(t, "1m"), newNetwork()
 	o, own := w.node("node1").open(t, disk, Config{}), w.node("node1").inbox(t, disk, journal)
@@ -148,7 +148,7 @@ func TestOpenWithoutSpaceForAnyCommit(t *testing.T) {
 	wantEffects(t, b, "1")
 }
 
-// onlyInPlace fails each commit that leaves no tombstone.
+// onlyInPlace simulates a full disk on which only commits that leave tombstones succeed.
 func onlyInPlace(tx *bbolt.Tx) error {
 	if tx.Bucket(bucketTombstones) == nil {
 		return syscall.ENOSPC
@@ -255,7 +255,7 @@ func TestRunningOutboxShrinks(t *testing.T) {
 		put(t, o, "node2", strings.Repeat("x", 100_000))
 	}
 	w.node("node2").inbox(t, "", journal)
-	// The file may shrink before the last message is delivered.
+	// Wait for the delivery separately, because the file may shrink before it finishes.
 	testwait.For(t, "only the message for node3 waits", func() bool { return o.Stats().Pending == 1 })
 	testwait.For(t, "the file shrinks", func() bool {
 		info, err := os.Stat(filepath.Join(dir, fileName))
@@ -291,7 +291,8 @@ func FuzzTombstone(f *testing.F) {
 	})
 }
 
-// Each dead letter splits a run of delivered messages, so there are many tombstones, which need some free space.
+// Dead letters alternate with delivered messages, so each delivery needs its own tombstone. The test leaves some free
+// space for those.
 func TestDeliveryAmongDeadLettersOnAFullDisk(t *testing.T) {
 	testwait.Heavy(t)
 	for _, size := range []int{10, 20_000} {
