@@ -22,7 +22,8 @@ func openSingleHost(t *testing.T, dir string) *Outbox {
 	return newNetwork().node("node1").open(t, dir, cfg)
 }
 
-// singleHostFile returns a file with waiting, delayed, dead and removed jobs, some of which tombstones cover.
+// singleHostFile returns a shared outbox's file with waiting, delayed, dead and removed jobs. Some of them have
+// tombstones.
 func singleHostFile(t *testing.T) []byte {
 	const group = "@workers"
 	dir := t.TempDir()
@@ -53,7 +54,7 @@ func singleHostFile(t *testing.T) []byte {
 	if err != nil {
 		t.Fatal(err)
 	}
-	file, err := os.ReadFile(filepath.Join(dir, fileName)) // Close would remove the tombstones
+	file, err := os.ReadFile(filepath.Join(dir, fileName)) // read before Close, which removes the tombstones
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -115,7 +116,7 @@ func TestImportOfADamagedFile(t *testing.T) {
 		b[len(b)-1] ^= 0x40
 		return b
 	}
-	// Each fault replaces the first pair of a bucket.
+	// Each fault runs after a bucket's first pair has been deleted, and may store a damaged copy of it.
 	faults := map[string]func(b *bbolt.Bucket, key, value []byte) error{
 		"missing": func(*bbolt.Bucket, []byte, []byte) error { return nil },
 		"key":     func(b *bbolt.Bucket, key, value []byte) error { return b.Put(flip(key), value) },
