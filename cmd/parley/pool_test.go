@@ -24,12 +24,12 @@ const poolJobs = 12
 
 // newWorkerPool starts w1, which runs the command first, and w2 and w3, which take 0.3 s per job. Each worker appends
 // a line to the file "jobs" when it starts a job.
-func newWorkerPool(t *testing.T, configured bool, first string) *workerPool {
+func newWorkerPool(t *testing.T, configured bool, w1Command string) *workerPool {
 	testwait.LongOnly(t)
 	p := &workerPool{host: newHost(t)}
 	p.env = append(p.env, "PARLEY_AGENT=front", "PARLEY_PRINT=", "PARLEY_TIMEOUT=1h")
 	p.front = p.agent("front", "--data-dir", "front")
-	for name, work := range map[string]string{"w1": first, "w2": "sleep 0.3", "w3": "sleep 0.3"} {
+	for name, work := range map[string]string{"w1": w1Command, "w2": "sleep 0.3", "w3": "sleep 0.3"} {
 		command, config := "echo "+name+" $(cat) >>jobs; "+work, ""
 		if configured {
 			config = fmt.Sprintf("[[handler]]\ngroup = 'workers'\nparallel = 1\nexec = %q\n", command)

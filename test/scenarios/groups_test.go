@@ -68,13 +68,13 @@ func (p *workerPool) send(options ...unicast.CallOption) (member string, err err
 
 // run starts concurrent callers, each of which sends each jobs. It counts successes by member and failures by
 // outcome.
-func (p *workerPool) run(callers, each int, options ...unicast.CallOption) (counts map[string]int, took time.Duration) {
+func (p *workerPool) run(callers, jobsPerCaller int, options ...unicast.CallOption) (counts map[string]int, took time.Duration) {
 	counts, begun := make(map[string]int), time.Now()
 	var mu sync.Mutex
 	var wg sync.WaitGroup
 	for range callers {
 		wg.Go(func() {
-			for range each {
+			for range jobsPerCaller {
 				key, err := p.send(options...)
 				if e, ok := errors.AsType[*unicast.Error](err); ok {
 					key = e.Outcome.String()
