@@ -31,7 +31,8 @@ func TestOneFailedDialBackDoesNotDemoteMember(t *testing.T) {
 	})
 }
 
-// After a stall, a dial-back is queued behind all the connections that arrived during the stall.
+// After a stall, a dial-back can time out behind the connections that queued up. An inbound stream during the check
+// proves that the node is reachable, so it must stay a member.
 func TestInboundStreamDuringCheckPreventsDemotion(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		s := &guardSite{t: t, pki: newPKI(t)}

@@ -330,7 +330,7 @@ func TestStalledHandshakeLeadsToARelay(t *testing.T) {
 			return hole
 		})
 		hole.on.Store(true)
-		if _, err := m.Ping(t.Context(), "node2"); err != nil { // Ping would give up after one failed dial
+		if _, err := m.Ping(t.Context(), "node2"); err != nil { // Ping does not retry, so its first dial must fall back to the relay
 			t.Fatal(err)
 		}
 		for range 20 {

@@ -150,7 +150,7 @@ func TestEventHandlerOfTheAgent(t *testing.T) {
 	}
 }
 
-// Neither form of the command runs while the agent knows only itself because its seed has not responded yet.
+// Neither a configured event handler nor "events --exec" may run before the agent's seed has responded.
 func TestEventHandlersWaitForTheSeeds(t *testing.T) {
 	testwait.Heavy(t)
 	h := newHost(t)

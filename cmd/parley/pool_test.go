@@ -22,8 +22,8 @@ type workerPool struct {
 
 const poolJobs = 12
 
-// newWorkerPool starts w1, which runs the command first, and w2 and w3, which take 0.3 s per job. Each worker appends
-// a line to the file "jobs" when it starts a job.
+// newWorkerPool starts three workers: w1 runs w1Command for each job, and w2 and w3 take 0.3 s per job. Each worker
+// appends a line to the file "jobs" when it starts a job.
 func newWorkerPool(t *testing.T, configured bool, w1Command string) *workerPool {
 	testwait.LongOnly(t)
 	p := &workerPool{host: newHost(t)}

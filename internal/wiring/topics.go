@@ -89,8 +89,8 @@ type TopicUpdates struct {
 	// The revision is 0 for a node that cannot declare its patterns.
 	Subscribers map[TopicInstance]uint64
 
-	Leaves  map[string]struct{} // records that are not in Leaves may have changed too
-	Members bool                // any other record may have changed
+	Leaves  map[string]struct{} // names of the leaves whose records changed; nil if Members is set
+	Members bool                // any node's record may have changed, so recheck all peers
 }
 
 // TopicView describes how far a node can rely on its TopicDirectory.

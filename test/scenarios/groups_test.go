@@ -66,7 +66,7 @@ func (p *workerPool) send(options ...unicast.CallOption) (member string, err err
 	return member, err
 }
 
-// run starts concurrent callers, each of which sends each jobs. It counts successes by member and failures by
+// run starts concurrent callers that each send jobsPerCaller jobs. It counts successes by member and failures by
 // outcome.
 func (p *workerPool) run(callers, jobsPerCaller int, options ...unicast.CallOption) (counts map[string]int, took time.Duration) {
 	counts, begun := make(map[string]int), time.Now()

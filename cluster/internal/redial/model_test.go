@@ -214,7 +214,7 @@ func (m *machine) checkPace(t *rapid.T, round Round) {
 	}
 }
 
-// checkFrequentDials checks the first three rows of the table, and returns the dials that remain.
+// checkFrequentDials checks the dials of urgent, recent and failed targets, and returns the remaining dials.
 func (m *machine) checkFrequentDials(t *rapid.T, round Round) []Target {
 	budget := 3
 	if m.cluster.Nodes == 1 {

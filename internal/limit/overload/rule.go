@@ -91,8 +91,9 @@ func (r *Rule) ObserveTimeout(topic string, took time.Duration, now time.Time) {
 	}
 }
 
-// IsTooLate reports whether to shed a call that has queued at its sender. left is the time until its deadline. A sender
-// with few calls is slow to detect overload, so the receiver makes this check after it has seen a call start too late.
+// IsTooLate reports whether to shed a call that has queued at its sender, because the time left until its deadline is
+// less than the usual service time. It sheds only if a call has recently started too late. The receiver makes this
+// check because a sender with few calls is slow to detect overload.
 func (r *Rule) IsTooLate(topic string, left time.Duration, now time.Time) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -22,7 +22,7 @@ import (
 	"go.nanomsg.org/mangos/v3/protocol/star"
 	"go.nanomsg.org/mangos/v3/protocol/sub"
 	"go.nanomsg.org/mangos/v3/protocol/surveyor"
-	_ "go.nanomsg.org/mangos/v3/transport/all" // inproc, ipc, ws and wss also for our roles
+	_ "go.nanomsg.org/mangos/v3/transport/all" // registers inproc, ipc, ws and wss, for package sp too
 
 	"github.com/parley-mesh/parley/sp"
 )

@@ -19,7 +19,7 @@ import (
 
 func TestThreeCloudsAndTwoLaptops(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
-		first := w.Start("first", w.cloud(1), seedAt(1)) // a node cannot confirm its own address
+		first := w.Start("first", w.cloud(1), seedAt(1)) // as its own seed, it learns its public address only when another node joins
 		second := w.Start("second", w.cloud(2), seedAt(1))
 		third := w.Start("third", w.cloud(3), seedAt(1))
 		a := w.Start("a", at(w.site(4), 20), seedAt(1))

@@ -117,8 +117,8 @@ func TestReplayIsExact(t *testing.T) {
 	}
 }
 
-// transcript runs a seed, and returns the lines of its log followed by those of its outcome.
-// The process first allocates padding bytes, which shifts its addresses as an additional thread would.
+// transcript runs a seed, and returns the lines of its log followed by those of its outcome. The child process gets
+// padding extra bytes of environment, which shift its heap addresses as an additional thread would.
 func transcript(t *testing.T, seed uint64, padding int) []string {
 	out, log := simulateInChild(t, seed, *seedRounds, "PADDING="+strings.Repeat("x", padding))
 	if !strings.Contains(log, "level=DEBUG") {

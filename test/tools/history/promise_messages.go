@@ -14,7 +14,7 @@ func checkReceiver(h *History, r *Row, f *flow) {
 	}
 }
 
-// checkAnswers checks P2, including for calls that report a failed handler.
+// checkAnswers checks promise P2: a reported success or handler failure must match a completed run of the handler.
 func checkAnswers(h *History, r *Row, f *flow) {
 	for i := range f.open {
 		m, seq := &f.open[i], f.settled+uint64(i)+1

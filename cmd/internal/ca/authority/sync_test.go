@@ -48,7 +48,7 @@ func (c *fakeCluster) Charter(ctx context.Context, call admin.CharterCall) (admi
 	return answer, err
 }
 
-// offline runs a command with the CA in dir that reaches no node.
+// offline runs command on the CA in dir, as if no node were reachable.
 func (c *fakeCluster) offline(dir string, command func(*Editor)) {
 	c.notes.Reset()
 	o := must(Open(c.t.Context(), dir, c.signer, func(format string, args ...any) { fmt.Fprintf(&c.notes, format+"\n", args...) }))

@@ -113,7 +113,8 @@ func wantCopy(t *testing.T, done Done) {
 	}
 }
 
-// Retry counts from the last progress, so a transfer may take longer than that.
+// The retry timeout restarts whenever a transfer makes progress, so the whole transfer may take longer than the
+// timeout.
 func TestSendResumes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := &link{breaks: []int64{300_000, 300_000}, rate: 10_000, delay: 40 * time.Second}
