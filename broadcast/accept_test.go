@@ -26,7 +26,8 @@ func status(err error) (codec.Status, bool) {
 	return 0, false
 }
 
-// Among other checks, the envelope's sender must match the name that unicast reports.
+// Invalid messages are rejected as malformed. One case is an envelope whose sender differs from the name that unicast
+// reports.
 func TestAcceptRefuses(t *testing.T) {
 	a := newNetwork(t).add("a", nil, Config{MaxMessage: 100})
 	tests := map[string][]byte{
@@ -53,7 +54,7 @@ func TestAcceptRefuses(t *testing.T) {
 	}
 }
 
-// A duplicate gets the original's answer, both during and after the handler's single run.
+// The handler runs once. A duplicate gets the same result as the original, whether it arrives during or after that run.
 func TestDuplicatesAreAnsweredAlike(t *testing.T) {
 	for _, answer := range []error{nil, errors.New("no")} {
 		synctest.Test(t, func(t *testing.T) {
@@ -153,7 +154,8 @@ func TestExpiredForCopies(t *testing.T) {
 			}
 		}
 		again := make(chan error, 1)
-		go func() { // while the expired job is still in the queue
+		// Resend the message while its expired job is still in the queue.
+		go func() {
 			_, err := a.all.accept(context.Background(), "x", second)
 			again <- err
 		}()
@@ -216,7 +218,9 @@ func TestReliableOverflow(t *testing.T) {
 			return done
 		}
 		var handled []chan error
-		for seq := range uint64(8) { // one in the handler and seven in the 8 MiB queue, where topics count too
+		// One message is in the handler and seven are queued. An eighth does not fit, because topics count toward the
+		// queue's 8 MiB.
+		for seq := range uint64(8) {
 			handled = append(handled, accept(context.Background(), seq, big))
 		}
 		if s := a.all.Stats(); s.QueueMessages != 7 || s.QueueWaiting != 0 {
@@ -233,7 +237,7 @@ func TestReliableOverflow(t *testing.T) {
 		if s, _ := status(<-hasty); s != codec.StatusBusy {
 			t.Error("the expired message was not answered with StatusBusy")
 		}
-		// Gossip does not overtake waiting messages.
+		// A best-effort message is dropped, although it would fit, because it must not overtake the waiting messages.
 		a.post(gossipFrom(t, "y", 8, 1, "hint"))
 		synctest.Wait()
 		if s := a.all.Stats(); s.Dropped != 1 || s.Busy != 1 {

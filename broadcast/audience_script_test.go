@@ -82,7 +82,8 @@ var anyScript = rapid.Custom(func(t *rapid.T) script {
 	return s
 })
 
-// names returns the sorted members of group, or of the cluster, that match.
+// names returns the sorted names of the members of group whose behavior satisfies matches. An empty group means all
+// members.
 func (s script) names(group string, matches func(behavior) bool) (names []string) {
 	for _, name := range slices.Sorted(maps.Keys(s.members)) {
 		if m := s.members[name]; (group == "" || m.inGroup) && matches(m.behavior) {

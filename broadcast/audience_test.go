@@ -26,7 +26,7 @@ func checkScripts(t *testing.T, cases int, prop func(*rapid.T, *scriptedNode)) {
 	})
 }
 
-// wantNames compares two lists in any order.
+// wantNames checks that got and want contain the same names, ignoring order.
 func wantNames(t *rapid.T, what string, got, want []string) {
 	t.Helper()
 	if got, want := slices.Sorted(slices.Values(got)), slices.Sorted(slices.Values(want)); !slices.Equal(got, want) {
@@ -88,7 +88,7 @@ func checkUnreached(t *rapid.T, n *scriptedNode, got map[string]error, leaving [
 	}
 }
 
-// checkResult checks the error of a broadcast, given the names that it missed.
+// checkResult checks the error of a broadcast. missed lists the recipients that the broadcast did not reach.
 func checkResult(t *rapid.T, r Receipt, err error, missed []string) {
 	partial, isPartial := errors.AsType[*PartialError](err)
 	failed := len(slices.DeleteFunc(slices.Clone(missed), func(name string) bool { return name == "*" || name == "@web" }))
@@ -141,7 +141,9 @@ func TestReceiptAccountsForEveryMemberOnce(t *testing.T) {
 			handled = append(handled, "self")
 		}
 		failed, leaving := oneOf(fails), oneOf(withdrew, leaves, leavesHandling)
-		if len(handled) == 0 { // the call must not claim that no node has the message
+		// If no member confirmed, a leaving member that may have handled the message counts as failed. Otherwise the
+		// call would claim that no node has the message.
+		if len(handled) == 0 {
 			failed, leaving = oneOf(fails, leavesHandling), oneOf(withdrew, leaves)
 		}
 		wantNames(t, "handled", receipt.Handled, handled)

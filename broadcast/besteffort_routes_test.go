@@ -111,7 +111,7 @@ func TestBatchesAndStatesSkipOnlyOldMessagesAndKeepTheAgeOfTheOthers(t *testing.
 		synctest.Test(t, func(t *testing.T) {
 			a := newNetwork(t).add("a", nil, Config{})
 			a.all.seen.outOfOrder = newWindow[uint64](2)
-			for _, seq := range []uint64{10, 20, 30} { // the first is forgotten
+			for _, seq := range []uint64{10, 20, 30} { // the window holds two IDs, so ID 10 is evicted
 				a.all.receive(gossipFrom(t, "x", origin, seq, "earlier"))
 			}
 			time.Sleep(3 * time.Minute)

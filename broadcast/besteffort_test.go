@@ -147,7 +147,7 @@ func TestHandlerOwnsTheBody(t *testing.T) {
 		spoil := HandlerFunc(func(_ context.Context, m Message) error { clear(m.Body); return nil })
 		a, c := n.add("a", nil, Config{}), n.add("c", nil, Config{})
 		b := n.add("b", spoil, Config{})
-		b.exchange("c") // b's first exchange
+		b.exchange("c") // b would skip any messages that it received in its first exchange
 		_ = a.all.BestEffort("t", []byte("kept"))
 		synctest.Wait()
 		n.partitioned = nil
@@ -214,7 +214,7 @@ func TestOwnMessagesAreNotHandledEvenAfterRestart(t *testing.T) {
 		if got := a.got.bodies(); got != nil {
 			t.Errorf("got %q, want nothing", got)
 		}
-		if a.gossiped != 1 { // other nodes may lack the earlier instance's message
+		if a.gossiped != 1 { // only the earlier instance's message, which other nodes may lack
 			t.Errorf("relayed %d, want 1", a.gossiped)
 		}
 	})

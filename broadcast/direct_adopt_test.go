@@ -37,7 +37,8 @@ type carriersMachine struct {
 	model    map[uint64]*carrierModel
 }
 
-// messageSizes are chosen so that two carriers have the same number of bytes only if both have none.
+// messageSizes maps each carrier to the size of its messages. The sizes differ so that the carriers never tie for the
+// most bytes held.
 var messageSizes = map[uint64]int{1: 4 << 20, 2: 3<<20 + 1}
 
 func (m *carriersMachine) totalBytes() (bytes int) {
