@@ -17,7 +17,6 @@ func sealedEntry(seal, envelope string, born time.Time) logEntry {
 	return newLogEntry(codec.AppendSealed(nil, []byte(seal), []byte(envelope)), true, born)
 }
 
-// readBatch decodes a whole batch.
 func readBatch(batch, base []byte) (header batchHeader, payloads [][]byte, err error) {
 	r, err := openBatch(batch)
 	if err != nil {
@@ -130,7 +129,7 @@ func TestBatchNeedsTheSealThatItRefersTo(t *testing.T) {
 	}
 }
 
-// A receiver may have to adopt any message that it accepts.
+// A receiver may have to resend any message that it accepts, if the original sender fails.
 func TestEveryAcceptedMessageFitsTheSmallestBatch(t *testing.T) {
 	now := time.Now()
 	header := batchHeader{carrier: 1, first: 1 << 62}

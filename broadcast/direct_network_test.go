@@ -87,7 +87,6 @@ func newDirectNetwork(t testingT) *directNetwork {
 	return &directNetwork{network: newNetwork(t)}
 }
 
-// startDirect returns a cluster of running nodes.
 func startDirect(t testingT, count int) (*directNetwork, []*directNode) {
 	n := newDirectNetwork(t)
 	for i := range count {
@@ -239,7 +238,6 @@ func (d *directNode) SendReliable(ctx context.Context, node string, batch []byte
 	return nil
 }
 
-// directGossip is the internal API of a directNode.
 type directGossip struct{ node *directNode }
 
 var _ wiring.DirectGossip = directGossip{}

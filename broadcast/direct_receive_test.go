@@ -9,7 +9,6 @@ import (
 	"github.com/parley-mesh/parley/codec"
 )
 
-// batchOf returns a batch in which carrier sends the payloads.
 func batchOf(carrier *fakeNode, payloads ...[]byte) []byte {
 	var entries []logEntry
 	for _, payload := range payloads {

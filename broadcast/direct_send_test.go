@@ -21,7 +21,6 @@ var anyLink = rapid.SampledFrom([]link{
 	{losesDatagrams: true}, {losesAcks: true}, {losesDatagrams: true, rejectsCalls: true}, {isSilent: true},
 })
 
-// timesHandled counts how often a node has handled each message.
 func timesHandled(d *directNode) map[key]int {
 	synctest.Wait()
 	times := make(map[key]int)
@@ -122,7 +121,7 @@ func TestOnlyUnsettledMessagesOfADepartedSenderAreAdopted(t *testing.T) {
 			t.Fatalf("got %d batches and %d adopted bytes while the sender is alive, want 5 and 0", got, adopter.outgoingLog().bytes)
 		}
 
-		// The third message is still held by the silent member, but the adopter knows that everyone has it.
+		// The adopter knows that every member has the first three messages, so it must resend only the last two.
 		sender.setDown()
 		sender.setFailed(true)
 		behind.setLink(link{})
