@@ -31,7 +31,6 @@ func positionsOf(messages []heldMessage) (positions []uint64) {
 	return positions
 }
 
-// carriersMachine applies each action to the carriers and to their model.
 type carriersMachine struct {
 	carriers carriers
 	model    map[uint64]*carrierModel

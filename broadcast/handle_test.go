@@ -39,7 +39,7 @@ var anyDelivery = rapid.Custom(func(t *rapid.T) delivery {
 
 const neverStarted time.Duration = -1
 
-// startTimes returns when the handler of each message starts, if they all arrive at time 0.
+// startTimes returns when each message's handler should start if all messages arrive at time 0, and the expected Stats.
 func startTimes(deliveries []delivery, byTopic bool) (starts []time.Duration, want Stats) {
 	busyUntil := make(map[string]time.Duration)
 	for _, d := range deliveries {
@@ -134,7 +134,7 @@ func checkReply(t *rapid.T, d delivery, start time.Duration, got error) {
 	}
 }
 
-// rejectingTaker is a Handler that queues messages itself, and rejects them all.
+// rejectingTaker is a Handler that takes over queuing, and completes every message with err.
 type rejectingTaker struct {
 	Handler
 	err error

@@ -39,7 +39,7 @@ func TestParseStateIsStrict(t *testing.T) {
 	if records, err := parseState(good, false); err != nil || len(records) != 2 {
 		t.Fatalf("got %d records, %v; want 2", len(records), err)
 	}
-	for i := 1; i < len(good); i++ { // an empty state is valid
+	for i := 1; i < len(good); i++ { // start at 1, because an empty state is valid
 		if _, err := parseState(good[:i], false); err == nil {
 			t.Errorf("accepted %d of %d bytes", i, len(good))
 		}

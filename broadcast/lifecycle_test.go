@@ -102,7 +102,7 @@ func TestReopenedBroadcasterSkipsOldMessages(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newNetwork(t)
 		a, b := n.add("a", nil, Config{}), n.add("b", nil, Config{})
-		b.exchange("a") // the node's first exchange
+		b.exchange("a") // b would skip any messages that it received in its first exchange
 		send := func(body string) {
 			time.Sleep(time.Second)
 			if err := a.all.BestEffort("t", []byte(body)); err != nil {

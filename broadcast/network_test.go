@@ -30,7 +30,6 @@ type network struct {
 	order []string
 }
 
-// testingT is the interface that *testing.T and *rapid.T share.
 type testingT interface {
 	Helper()
 	Fatal(args ...any)
@@ -355,7 +354,6 @@ func (r *recorder) HandleBroadcast(_ context.Context, m Message) error {
 	return nil
 }
 
-// bodies returns the bodies, sorted.
 func (r *recorder) bodies() []string {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -145,7 +145,8 @@ func forgedGossip(t *testing.T) {
 			t.Errorf("%s: got stats %+v, want the message counted as malformed and not received", name, after)
 		}
 	}
-	// Under its own name, mallory uses the ID of a message that has yet to arrive.
+	// mallory signs a message under its own name with the ID of an honest message. The honest message must still be
+	// delivered.
 	victim.all.receive(sign(envelope("node2", codec.NewID(honest.instance, now))))
 	victim.all.receive(good)
 	victim.all.receive(good)
@@ -269,7 +270,7 @@ func broadcastPolicy(t *testing.T) {
 }
 
 func TestSenderIsToldThatItsClockIsBehind(t *testing.T) {
-	for behind, lines := range map[time.Duration]int{10 * time.Minute: 1, 0: 0} { // 0 means that the message is a replay
+	for behind, lines := range map[time.Duration]int{10 * time.Minute: 1, 0: 0} { // with 0, the clocks agree, so the old message is a replay
 		synctest.Test(t, func(t *testing.T) {
 			nodes := newNetwork(t).certified(t, "", "node1", "node2")
 			sender, receiver := nodes[0], nodes[1]

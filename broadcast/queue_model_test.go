@@ -81,7 +81,6 @@ func (m *queueModel) giveUp(j *job) {
 	}
 }
 
-// queueMachine applies each action to a queue and to its model.
 type queueMachine struct {
 	queue *queue
 	model queueModel
