@@ -85,7 +85,7 @@ SetEnv HOME=%s
 	}
 	session.EndOfInput()
 	if session.End(42); strings.Contains(session.Err(), "parley") {
-		t.Errorf("an orderly end prints %q", session.Err())
+		t.Errorf("a graceful exit printed %q, want no message from parley", session.Err())
 	}
 }
 

@@ -171,10 +171,10 @@ func (o *outcome) judge(t *testing.T) {
 	minutes := max(1, int(o.Virtual/time.Minute))
 	floor := history.Floor{Handled: 500 * minutes, OK: 300 * minutes, Checked: map[history.Promise]int{history.Drained: 1}}
 	for _, short := range o.Report.Short(floor) {
-		t.Errorf("the run proves nothing: %s", short)
+		t.Errorf("the run had too little activity to be valid: %s", short)
 	}
 	if o.Reads < 100*minutes {
-		t.Errorf("the run proves nothing: %d reads of the shared map", o.Reads)
+		t.Errorf("the run had too little activity to be valid: %d reads of the shared map", o.Reads)
 	}
 }
 
