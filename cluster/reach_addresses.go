@@ -28,7 +28,8 @@ type mapping struct {
 	sole  string     // the only prober that has confirmed the mapping; "" once a second has
 
 	// main makes the mapping the record's first address, which is the only one that earlier releases dial. An
-	// established member does not set it, because such peers may already be dialing its local address.
+	// established member sets it only if its previous mapping had it, because such peers may already be dialing its
+	// local address.
 	main bool
 }
 

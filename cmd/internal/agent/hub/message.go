@@ -51,7 +51,9 @@ type message struct {
 
 	result      result
 	nextSettled *message
-	isReusable  bool // may return to fastMessages once the sender is notified
+	// isReusable is set if the message took the fast path and was answered. Nothing refers to it once the sender is
+	// notified, so it can then return to fastMessages.
+	isReusable bool
 }
 
 type stage uint8
