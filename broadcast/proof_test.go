@@ -270,7 +270,8 @@ func broadcastPolicy(t *testing.T) {
 }
 
 func TestSenderIsToldThatItsClockIsBehind(t *testing.T) {
-	for behind, lines := range map[time.Duration]int{10 * time.Minute: 1, 0: 0} { // with 0, the clocks agree, so the old message is a replay
+	// If the sender's clock is not behind, the old message is a replay, and the sender logs nothing.
+	for behind, lines := range map[time.Duration]int{10 * time.Minute: 1, 0: 0} {
 		synctest.Test(t, func(t *testing.T) {
 			nodes := newNetwork(t).certified(t, "", "node1", "node2")
 			sender, receiver := nodes[0], nodes[1]

@@ -12,7 +12,6 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/property"
 )
 
-// recentModel lists messages, oldest first.
 type recentModel []recentMessage
 
 func (m recentModel) stateSize() int {

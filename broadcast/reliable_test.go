@@ -23,7 +23,7 @@ func TestReliableReceiptListsEveryMember(t *testing.T) {
 		b, c := n.add("b", nil, Config{}), n.add("c", nil, Config{})
 		n.add("d", HandlerFunc(func(context.Context, Message) error { return errors.New("disk full") }), Config{})
 		n.add("e", HandlerFunc(func(context.Context, Message) error { panic("oh") }), Config{})
-		mute := n.member("f") // no mailbox, so it gets a memberlist stream
+		mute := n.member("f") // has no mailbox, so it gets the message over a memberlist stream
 		mute.mailbox = false
 		mute.open(mute.got, Config{})
 		n.member("g") // a mailbox but no Broadcaster

@@ -92,7 +92,8 @@ func TestNoMessageIsNewTwice(t *testing.T) {
 			_, isKnown := received.get(k)
 			isNew := !isKnown && !received.isOld(k, comparesClocks)
 
-			// A message is rejected only if it is a duplicate, or if a later one of its sender has been evicted.
+			// A message is rejected only if it is a duplicate, or if a later message from the same sender has been
+			// evicted.
 			want := true
 			for _, all := range accepted {
 				evicted := all[:max(0, len(all)-size)]

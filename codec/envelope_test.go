@@ -11,7 +11,6 @@ import (
 	"time"
 )
 
-// fromHex concatenates and decodes the hex fields, ignoring spaces.
 func fromHex(t testing.TB, fields ...string) []byte {
 	t.Helper()
 	b, err := hex.DecodeString(strings.ReplaceAll(strings.Join(fields, ""), " ", ""))
