@@ -11,7 +11,6 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/fuzzing"
 )
 
-// fuzzBodyLimit is the body limit under fuzzing.
 const fuzzBodyLimit = 1 << 10
 
 // wantTyped checks that err is one of the package's parse errors and that its text is at most 1,024 bytes long.

@@ -41,7 +41,7 @@ func TestServiceFilter(t *testing.T) {
 	}
 }
 
-// The first release allows an operator to set a tag with the key of the filter tag.
+// The first release lets an operator set a tag whose key is filterTag. Such a tag must survive a round trip.
 func TestUserTagWithFilterKeyIsPreserved(t *testing.T) {
 	for _, value := range []string{"", "yes", "1.", "1.AB", "2.AA", "AAAA"} {
 		want := Metadata{Name: "a", Instance: 1, Revision: 1, Tags: map[string]string{filterTag: value}}
@@ -58,7 +58,8 @@ func TestUserTagWithFilterKeyIsPreserved(t *testing.T) {
 	}
 }
 
-// Peers would mistake such a tag for the filter and miss the node's services.
+// Append rejects a user's tag that parses as a service filter, because peers would use it as one and miss the node's
+// services.
 func TestUserTagThatParsesAsFilterIsRejected(t *testing.T) {
 	m := Metadata{Name: "a", Instance: 1, Tags: map[string]string{filterTag: "1.AAAA"}}
 	if _, err := m.Append(nil); err != nil {

@@ -38,7 +38,7 @@ func TestMetadataLayout(t *testing.T) {
 	}
 }
 
-// The test decodes the metadata with go-msgpack instead of ParseMetadata.
+// A general msgpack decoder can read the metadata.
 func TestMetadataIsMsgpack(t *testing.T) {
 	var got any
 	if err := (Msgpack{}).Unmarshal(readGolden(t, "testdata/metadata-node1.hex"), &got); err != nil {
@@ -51,7 +51,7 @@ func TestMetadataIsMsgpack(t *testing.T) {
 	}
 }
 
-// Large metadata slows down joins.
+// A typical node's metadata must stay under 100 bytes, because large metadata slows down joins.
 func TestMetadataIsSmall(t *testing.T) {
 	m := goldenMetadata["metadata-node1"]
 	b, err := m.Append(nil)
@@ -228,7 +228,7 @@ func TestParseMetadataRejectsEveryTruncation(t *testing.T) {
 	}
 }
 
-// Other encoders may use longer forms and a different key order.
+// ParseMetadata accepts longer msgpack forms and unsorted keys, which other encoders may write.
 func TestParseMetadataAcceptsNonCanonicalForms(t *testing.T) {
 	b := fromHex(t,
 		"dd00000007",                // array 32
@@ -260,7 +260,7 @@ func TestParseMetadataDoesNotAlias(t *testing.T) {
 	}
 }
 
-// Input that claims 2^32 entries must allocate little more than the error.
+// Parsing input that claims 2^32 entries must allocate at most 2 KiB.
 func TestParseMetadataBoundsAllocation(t *testing.T) {
 	for _, hex := range []string{
 		"97 01 00 a16e 01 00 dfffffffff",

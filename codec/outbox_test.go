@@ -58,7 +58,6 @@ func TestGoldenOutbox(t *testing.T) {
 	}
 }
 
-// Append validates both batches and replies.
 func TestOutboxRejectsInvalidBatchesAndReplies(t *testing.T) {
 	item := func(it OutboxItem) OutboxBatch {
 		return OutboxBatch{Stream: someStream, First: 1, Items: []OutboxItem{it}}
@@ -117,8 +116,8 @@ func TestOutboxCheck(t *testing.T) {
 	}
 }
 
-// batchMemory is the memory that a batch's items may use in addition to what Allocs allows. Items are larger in
-// memory than on the wire, but their number is bounded.
+// batchMemory is the most memory that a batch's OutboxItem structs can use. It needs a separate allowance, because an
+// item can be much larger in memory than on the wire.
 const batchMemory = MaxOutboxItems * int(unsafe.Sizeof(OutboxItem{}))
 
 func TestOutboxBatchMemory(t *testing.T) {
