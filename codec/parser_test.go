@@ -26,8 +26,8 @@ func TestParserCachesNamesAndTopics(t *testing.T) {
 		}
 		return b, e
 	}
-	// The rows have the same concatenation with different field boundaries, followed by more topics than the cache
-	// has slots.
+	// The first four rows all concatenate to "abcd", with different field boundaries. The remaining rows have more
+	// topics than the cache has slots.
 	rows := [][3]string{{"ab", "c", "d"}, {"a", "bc", "d"}, {"a", "b", "cd"}, {"abc", "d", ""}}
 	for i := range 2 * len(p.slots) {
 		rows = append(rows, [3]string{"node1", "node2", fmt.Sprint(i)})
@@ -54,7 +54,7 @@ func TestParserCachesNamesAndTopics(t *testing.T) {
 	}
 }
 
-// Cached names that are valid for one kind may be invalid for another.
+// A Parser validates the names even on a cache hit, because an empty receiver is valid for only some kinds.
 func TestParserChecksEveryKind(t *testing.T) {
 	p := NewParser()
 	gossip := Envelope{Kind: KindGossip, From: "node1", Topic: "x"}

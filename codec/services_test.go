@@ -230,8 +230,8 @@ func FuzzParseServiceQuery(f *testing.F) {
 	})
 }
 
-// answerMemory is the memory that an answer's services may use in addition to what Allocs allows. Services are larger
-// in memory than on the wire, but their number is bounded.
+// answerMemory is the most memory that an answer's Service structs can use. It needs a separate allowance, because a
+// service can be much larger in memory than on the wire.
 const answerMemory = MaxServices * int(unsafe.Sizeof(Service{}))
 
 func TestServiceAnswerMemory(t *testing.T) {

@@ -124,7 +124,7 @@ func FuzzTopicCall(f *testing.F) {
 
 // checkReparsed parses b and checks that the value is unchanged after it is encoded and parsed again.
 func checkReparsed[T any](t *testing.T, b []byte, parse func([]byte) (T, error), encode func(T) []byte) {
-	// The entries of a list are larger in memory than on the wire, and their number is limited.
+	// Allow 128 bytes for each list entry, because entries are larger in memory than on the wire.
 	fuzzing.AllocsWithin(t, 128*min(len(b), 2*MaxTopicResults)+2*len(b)+64<<10, func() { _, _ = parse(b) })
 	value, err := parse(b)
 	if err != nil {

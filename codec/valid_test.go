@@ -74,7 +74,7 @@ func TestValid(t *testing.T) {
 	}
 }
 
-// The invalid value may come from an untrusted peer.
+// A NameError's text is short and has no control characters, because the invalid value may come from an untrusted peer.
 func TestNameErrorIsSafeToLog(t *testing.T) {
 	text := ValidName("\x1b[31m\n" + strings.Repeat("ü", 1<<20)).Error()
 	if len(text) > 600 || strings.ContainsAny(text, "\x1b\n") {

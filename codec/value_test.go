@@ -12,7 +12,6 @@ import (
 	"time"
 )
 
-// allocated returns the number of bytes that f allocates.
 func allocated(f func()) uint64 {
 	var before, after runtime.MemStats
 	runtime.ReadMemStats(&before)
@@ -264,7 +263,7 @@ func TestMsgpackAllocatesInProportion(t *testing.T) {
 		"dd7fffffff dd7fffffff", "91 dd7fffffff", "81 a161 dbffffffff"} {
 		b := fromHex(t, hex)
 		for name, target := range targets {
-			least := uint64(math.MaxUint64) // other goroutines occasionally allocate too
+			least := uint64(math.MaxUint64) // take the minimum, because other goroutines occasionally allocate too
 			for range 3 {
 				v := target()
 				least = min(least, allocated(func() { _ = (Msgpack{}).Unmarshal(b, v) }))
