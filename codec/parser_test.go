@@ -54,7 +54,7 @@ func TestParserCachesNamesAndTopics(t *testing.T) {
 	}
 }
 
-// A Parser validates the names even on a cache hit, because an empty receiver is valid for only some kinds.
+// A cached head must not match another kind, because an empty receiver is valid for only some kinds.
 func TestParserChecksEveryKind(t *testing.T) {
 	p := NewParser()
 	gossip := Envelope{Kind: KindGossip, From: "node1", Topic: "x"}

@@ -13,8 +13,8 @@ func (t *Topics) RendezvousNodes() (names []string) {
 	return names
 }
 
-// Crowd registers more publishers and new subscribers at this node than fit in a small reply. They are additional
-// instances of name.
+// Crowd registers more publishers and new subscribers at this node than fit in a small reply. They are fake instances
+// of the named node.
 func (t *Topics) Crowd(name string) {
 	t.interest.mu.Lock()
 	defer t.interest.mu.Unlock()
@@ -35,7 +35,7 @@ func (t *Topics) OwnPatterns() (all []string) {
 	return all
 }
 
-// AdvanceStamps stamps kept messages as if this node's clock were ahead by d.
+// AdvanceStamps makes this node timestamp its retained messages as if its clock were ahead by d.
 func (t *Topics) AdvanceStamps(d time.Duration) {
 	t.pub.mu.Lock()
 	defer t.pub.mu.Unlock()

@@ -291,7 +291,8 @@ func TestGroupTimeoutExcludesQueueTimeAtDistantMember(t *testing.T) {
 	})
 }
 
-// Another publisher takes the job's reserved slot while the job is in transit.
+// Another publisher takes a large job's reserved slot while the job is in transit. The job's handler must still get the
+// full GroupTimeout.
 func TestGroupTimeoutOmitsTheWaitOfALateLargeJob(t *testing.T) {
 	for name, busy := range map[string]time.Duration{"most of the limit": 20 * time.Second, "beyond the limit": time.Minute} {
 		t.Run(name, func(t *testing.T) {

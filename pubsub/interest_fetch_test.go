@@ -69,7 +69,8 @@ func TestOnlyChangesOfInterestAreSent(t *testing.T) {
 	})
 }
 
-// The publisher notices no fault, as if it had been suspended.
+// A node subscribes while the publisher is missing from its member list. The publisher notices no fault, so the
+// subscriber must notify it when it is listed again.
 func TestForgottenPublisherIsNotifiedWhenItReturns(t *testing.T) {
 	simulate(t, func(w *world) {
 		nodes, _, _ := w.withoutGossip(3)
@@ -101,8 +102,7 @@ func TestUndialableMemberCountsOnlyIfItMaySubscribe(t *testing.T) {
 		laptop := w.undialable("laptop")
 		w.reaches(a.Topics, 1)
 
-		// Several unreachable members might have notified only each other of a subscription, so the publisher relies
-		// on gossip.
+		// Unreachable members make a Publish incomplete only once gossip announces that they subscribe.
 		w.undialable("phone")
 		w.undialable("watch")
 		time.Sleep(11 * time.Second)

@@ -16,9 +16,9 @@ func namesOf(nodes []rosterNode) (names []string) {
 	return names
 }
 
-// The rendezvous nodes chosen by hash have just joined, and the oldest ones have just failed. Of the publisher and
-// the subscriber, the one that acts first knows of neither change. The other has just joined too, so all members
-// appear equally new to it.
+// A message must reach the subscriber although the rendezvous nodes chosen by hash have just joined and the oldest ones
+// have just failed. The node that acts first (publisher or subscriber) knows of neither change. The second node has
+// just joined too, so all members appear equally new to it.
 func TestNewRendezvousNodesMakeNoQuorum(t *testing.T) {
 	for _, seesFailures := range []bool{true, false} {
 		for _, publisherFirst := range []bool{true, false} {
@@ -57,7 +57,8 @@ func TestNewRendezvousNodesMakeNoQuorum(t *testing.T) {
 	}
 }
 
-// A cluster grows from one member, which publishes, is stalled, and does not know of the others yet.
+// A cluster grows from one member, a publisher that is stalled and does not know of the others yet. Known on a new node
+// must wait for that member.
 func TestNewSubscriberWaitsForSlowRendezvousNodes(t *testing.T) {
 	simulate(t, func(w *world) {
 		rendezvous, others, _ := w.withoutGossip(8)
@@ -78,7 +79,9 @@ func TestKnownHoldsWhenRendezvousNodeReplyIsTruncated(t *testing.T) {
 	for _, publishersFirst := range []bool{true, false} {
 		t.Run(fmt.Sprint("publishers first ", publishersFirst), func(t *testing.T) {
 			simulate(t, func(w *world) {
-				w.maxMessage, w.interestWait = 1, time.Minute // the extra instances never appear, so the wait for them times out
+				// The small MaxMessage truncates the rendezvous nodes' replies. Crowd's fake instances never join, so
+				// waiting for them must be allowed to time out.
+				w.maxMessage, w.interestWait = 1, time.Minute
 				rendezvous, others, _ := w.withoutGossip(20)
 				earlier, later := others[:4], others[4]
 				for _, n := range earlier {

@@ -23,8 +23,8 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// A roster is one node's member list in a cluster without gossip, so no offer ever reaches another node. A member's
-// name is its address.
+// A roster is one node's member list in a cluster without gossip, so nodes never see each other advertise
+// pubsub.Service. A member's name is its address.
 type roster struct {
 	pubsub.Directory // nil; its methods are needed only by policies
 	name             string
@@ -52,7 +52,7 @@ func (r *roster) Members() []cluster.Member {
 	return slices.DeleteFunc(slices.Clone(r.members), func(m cluster.Member) bool { return m.Name == r.forgotten })
 }
 
-// Member is called only for instances that Lookup does not return. They are unlisted.
+// Member reports every node as unknown. It is called only for instances that Lookup does not return.
 func (*roster) Member(string) (cluster.Member, bool) { return cluster.Member{}, false }
 
 func (r *roster) Lookup(node, _ string) (codec.Endpoint, error) {
@@ -203,7 +203,8 @@ func TestPublishBeforeTheJoinStillChecksTheRendezvousNodes(t *testing.T) {
 	})
 }
 
-// Each change happens between the first Publish and Known, in either order, and only the later node sees it.
+// A message reaches the subscriber whichever side registers first, even if the two disagree about the rendezvous nodes,
+// the publisher is an observer, or the rendezvous nodes do not serve topics.
 func TestKnownHoldsWhenRendezvousNodesChange(t *testing.T) {
 	for _, change := range []string{"none", "observer", "failed", "returned", "without topics", "observer without topics"} {
 		for _, publisherFirst := range []bool{true, false} {

@@ -241,7 +241,7 @@ func TestTimeUntilKnownInALargeCluster(t *testing.T) {
 	})
 }
 
-// Nodes start to subscribe and publish while gossip detects that all rendezvous nodes have failed.
+// Nodes start to subscribe and publish just after all rendezvous nodes have failed. Every first message must arrive.
 func TestFirstMessagesWhileAllRendezvousNodesFail(t *testing.T) {
 	testwait.LongOnly(t)
 	for _, fault := range []string{"kill", "cut"} {
@@ -267,7 +267,8 @@ func TestFirstMessagesWhileAllRendezvousNodesFail(t *testing.T) {
 						time.Sleep(time.Duration(i%(pairs/2)) * 3 * time.Second)
 						name := nodes[pairs+i].Name()
 						w.subscribe(nodes[pairs+i], name, ignore)
-						r, _ := publisher.Topics.Publish(w.Context(), name, nil, pubsub.Acked) // a rendezvous node may be listed in Lacking
+						// Ignore the error, because a failed rendezvous node may be listed in Lacking.
+						r, _ := publisher.Topics.Publish(w.Context(), name, nil, pubsub.Acked)
 						w.equal("handled by", r.Handled, []string{name})
 					})
 				}
