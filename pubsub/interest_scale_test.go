@@ -52,7 +52,7 @@ func (r *roster) Members() []cluster.Member {
 	return slices.DeleteFunc(slices.Clone(r.members), func(m cluster.Member) bool { return m.Name == r.forgotten })
 }
 
-// Member reports every node as unknown. It is called only for instances that Lookup does not return.
+// Member reports every node as unknown, so an instance that Lookup does not return counts as unlisted.
 func (*roster) Member(string) (cluster.Member, bool) { return cluster.Member{}, false }
 
 func (r *roster) Lookup(node, _ string) (codec.Endpoint, error) {

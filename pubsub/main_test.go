@@ -36,7 +36,7 @@ type world struct {
 	// These fields apply to the nodes of withoutGossip.
 	network      *simnet.Network
 	maxMessage   int
-	interestWait time.Duration // InterestWait, for Known and Publish
+	interestWait time.Duration
 }
 
 func simulate(t *testing.T, f func(*world)) {
@@ -57,7 +57,7 @@ func (w *world) config(name string) parley.Config {
 
 func (w *world) node(name string) *parley.Node { return w.Start(w.config(name)) }
 
-// join starts a node that, at first, only seed knows.
+// join starts a node without waiting for convergence, so at first only its seed knows of it.
 func (w *world) join(cfg parley.Config, seed *parley.Node) *parley.Node {
 	time.Sleep(time.Millisecond) // ensures distinct epochs
 	cfg = w.Config(cfg)
@@ -102,7 +102,6 @@ func settle() { time.Sleep(200 * time.Millisecond) }
 
 func ignore(context.Context, pubsub.Message) error { return nil }
 
-// A recorder records the bodies of the messages that it handles.
 type recorder struct {
 	mu     sync.Mutex
 	bodies []string

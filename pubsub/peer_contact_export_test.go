@@ -2,7 +2,7 @@ package pubsub
 
 import "github.com/parley-mesh/parley/codec"
 
-// Register serves the first fetch of a publishing leaf that this node does not list.
+// Register serves the first interest fetch of a publishing leaf that is not in this node's member list.
 func (t *Topics) Register(name string, id uint64) error {
 	_, err := t.interest.serveFetch(instance{name, id}, codec.TopicCall{Op: codec.TopicFetchChanges, Number: fetchesSelectively})
 	return err

@@ -9,7 +9,7 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// A leaf that collects from many publishers does not have them in its member list when they first call.
+// A subscriber admits 65,536 publishers that are not in its member list, and at most four instances per name.
 func TestCollectorAdmitsFleetAndReportsItsLimit(t *testing.T) {
 	simulate(t, func(w *world) {
 		nodes, _, _ := w.withoutGossip(1)

@@ -411,7 +411,8 @@ func TestBlockedPublishReturnsWhenContextExpires(t *testing.T) {
 	})
 }
 
-// The sender for a nearby node blocks on the connection for each reply, where queue notifications cannot reach it.
+// The sender for a nearby node blocks on the connection until each reply arrives. Failures, restarts, Drain and Close
+// must still take effect.
 func TestSenderBlockedOnReplyReactsToFaults(t *testing.T) {
 	const count = 100
 	awaitingAnswer := func(t *testing.T, test func(w *world, a *parley.Node, got *sequence)) {

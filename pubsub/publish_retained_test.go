@@ -91,7 +91,8 @@ func TestNodeDropsAKeptMessageThatAnotherHasReplaced(t *testing.T) {
 	})
 }
 
-// In a large cluster the two nodes that keep the topic do not call each other.
+// In a large cluster, two publishers that retain a message on the same topic do not contact each other, so the
+// subscriber must order their messages itself.
 func TestSubscriptionGetsLatestKeptMessageLast(t *testing.T) {
 	for _, c := range []struct {
 		latest      string
