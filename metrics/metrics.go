@@ -15,11 +15,11 @@
 //
 // # Overhead
 //
-// Counters are read at scrape time and add no per-message cost. Durations are measured once [Collector] has
-// been called. Above 1,000 observations per second, a histogram is sampled and weighted, so its count becomes
-// an estimate. parley_sent_total and parley_received_total are always exact.
+// Counters are read at scrape time and add no per-message cost. Durations are measured once [Collector] has been
+// called. Above 1,000 observations per second, a histogram of calls or handlers is sampled and weighted, so its count
+// becomes an estimate. parley_sent_total and parley_received_total are always exact.
 //
-// This is the only Parley library package that imports the Prometheus client.
+// This is the only public Parley package that depends on the Prometheus client.
 package metrics
 
 import (
@@ -57,12 +57,12 @@ func Collector(node *parley.Node) prometheus.Collector {
 	return c
 }
 
-// PeerCollector returns a collector for the parley_peer_* metrics, which have one series per peer. Series
-// whose value is zero are omitted. Scraping it on all N nodes of a cluster produces on the order of N²
-// series, so register it in a separate registry.
+// PeerCollector returns a collector for the parley_peer_* metrics, which are labeled by peer. Series whose value is
+// zero are omitted. Scraping it on all N nodes of a cluster produces on the order of N² series, so register it in a
+// separate registry.
 //
 // If more than 256 peers are leaves, the collector omits the healthy leaves, and includes at most 256 that are
-// unresponsive or have lost pushes. The totals of [Collector] cover all peers.
+// unresponsive or have lost or dropped pushes. The totals of [Collector] cover all peers.
 func PeerCollector(node *parley.Node) prometheus.Collector {
 	c := new(collector)
 	peers := newTable[unicast.PeerStats](c, "parley_peer_", peerRows, "peer").Sparse()

@@ -134,8 +134,8 @@ func TestBatchesAreQueuedInTheOrderOfTheirChain(t *testing.T) {
 	}
 }
 
-// The kernel keeps sending the buffered data of a killed process. On a low-bandwidth link, that data can arrive after
-// messages from the restarted process.
+// A retained message from a killed process can arrive after a newer one from its successor, because the kernel keeps
+// sending buffered data. The late message must count as missed.
 func TestLateKeptMessageOfAnEarlierInstanceIsMissed(t *testing.T) {
 	n := startLoneNode(t)
 	var got []string
