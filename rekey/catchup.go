@@ -120,11 +120,11 @@ func (k *Keys) confirm(ctx context.Context, from string, c keyCall) error {
 // The key that most recently became primary wins; if no key was ever replaced, the majority's key wins. Keys
 // calls CatchUp automatically when gossip cannot be decrypted or the keyring holds several keys.
 //
-// CatchUp reports whether it adopted a key. It returns an error if no member responded.
+// CatchUp reports whether it adopted a key. It returns an error if there are other members and none responded.
 //
 // A single member must not be able to impose a key, because it could lock this node out. However, that member may be
-// the only one that saw a rotation. This node therefore first announces that it is willing to adopt the key, and adopts
-// it once half of the other members that it queried are willing too.
+// the only one that saw a rotation. This node therefore adopts the key only if at least half of the other responding
+// members have it or are willing to adopt it. Until then, it announces that it is willing.
 func (k *Keys) CatchUp(ctx context.Context) (changed bool, err error) {
 	if k.hasCharter() {
 		return false, nil
@@ -163,9 +163,9 @@ func (k *Keys) CatchUp(ctx context.Context) (changed bool, err error) {
 	return false, nil
 }
 
-// forgetOldLocked removes the keys that no other node has, for example after this node missed the end of a rotation.
-// A newly added key may not have reached the others yet, so a key must be missing in two consecutive checks. k.mu is
-// held.
+// forgetOldLocked removes the secondary keys that no witness has, for example after this node missed the end of a
+// rotation. A newly added key may not have reached the others yet, so a key must be missing in two consecutive checks.
+// k.mu is held.
 func (k *Keys) forgetOldLocked(own answer, votes []answer) (err error) {
 	var unshared []string
 	for i, key := range own.Keys {

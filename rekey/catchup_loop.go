@@ -57,7 +57,8 @@ func (k *Keys) catchUpLoop() {
 			switch {
 			case k.ctx.Err() != nil:
 				return
-			case err != nil: // peers may not have started their Messengers yet, so ignore the first failure
+			// Peers may not have started their Messengers yet, so the first failure is not logged.
+			case err != nil:
 				if backoff.Delay() > checkInterval {
 					k.log.Warn("members do not respond to key requests, and may be using a different gossip key", "err", err)
 				}
