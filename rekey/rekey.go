@@ -84,7 +84,7 @@ type Keys struct {
 	mu   sync.Mutex // held while the ring is changed
 	next *version   // the key that this node will adopt if enough other nodes agree
 
-	unshared []string // IDs of the keys that no other node had at the last check
+	unshared []string // IDs of the keys that no witness had at the last check
 }
 
 // Open starts answering key requests and catching up in the background, until Close is called. If log is nil,
@@ -230,8 +230,9 @@ func (k *Keys) Remove(ctx context.Context, id string) (Report, error) {
 // If the nodes' revocation lists differ, Rotate changes nothing and returns a *RevocationError. Nodes that do
 // not report a list do not prevent the rotation; [Report.Revocations] lists them.
 //
-// After an error, the cluster keeps working and Rotate can be retried. If no node uses the new key yet, id is
-// empty and the key is withdrawn, in the background if ctx is already done.
+// After an error, the cluster keeps working and Rotate can be retried. If no node was told to use the new key, id is
+// empty and the key is withdrawn, in the background if ctx is already done. A node that fails to remove an old key
+// appears in [Report.Failed], even if err is nil.
 func (k *Keys) Rotate(ctx context.Context) (id string, r Report, err error) {
 	if k.hasCharter() {
 		return "", nil, errCharter

@@ -25,12 +25,12 @@
 //
 // # Access control
 //
-// Any member may request a report. A report never contains keys, command lines or message bodies, and lists only the
-// topics to which the policy allows the requesting node to send. It includes the last error of an unhealthy handler only
-// if the requesting node may send to all of that handler's topics.
+// Any member may request a report. A report never contains keys, command lines or message bodies. It lists only topics
+// to which the policy allows the requesting node to send, and those of that node's own rejected messages. It includes
+// the last error of an unhealthy handler only if the requesting node may send to all of that handler's topics.
 //
 // # Cost
 //
 // A Reporter causes no traffic until it is queried. It then checks the ports of at most 24 members, at most once per
-// second. A leaf checks six members, and no node checks the ports of a leaf.
+// second. A leaf checks at most six members, and no node checks the ports of a leaf.
 package status

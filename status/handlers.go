@@ -54,8 +54,8 @@ type Trouble string
 // The kinds of Trouble.
 const (
 	Crashing Trouble = "crashing" // the process cannot start, or keeps exiting
-	Failing  Trouble = "failing"  // all recent messages failed
-	NotNow   Trouble = "not_now"  // all recent messages were postponed
+	Failing  Trouble = "failing"  // no recent message succeeded, and at least half failed
+	NotNow   Trouble = "not_now"  // no recent message succeeded, and most were postponed
 	Retrying Trouble = "retrying" // like Failing, but only one or two jobs were involved, so the jobs may be at fault
 	Starting Trouble = "starting" // a worker has not read its input yet; this is not an error
 )
@@ -110,9 +110,9 @@ func (h *Handler) failureRetention() time.Duration {
 	return max(runningRetention, h.LastFailureAt.Sub(h.FailingSince)/time.Duration(gaps)*2)
 }
 
-// SetHandlers sets the function that describes the node's handlers. read must be safe for concurrent use and
-// must return a new slice on each call. By default, a report contains a Handler for each topic whose Go
-// handler has not succeeded recently.
+// SetHandlers sets the function that describes the node's handlers. read must be safe for concurrent use and must
+// return a new slice on each call. By default, a report contains a Handler for each topic whose Go handler recently
+// failed or postponed its latest message.
 func (r *Reporter) SetHandlers(read func() []Handler) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
