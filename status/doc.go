@@ -32,5 +32,5 @@
 // # Cost
 //
 // A Reporter causes no traffic until it is queried. It then checks the ports of at most 24 members, at most once per
-// second. A leaf checks at most six members, and no node checks the ports of a leaf.
+// second. A leaf checks its homes and at most four other members. No node checks the ports of a leaf.
 package status

@@ -162,7 +162,7 @@ func (r *Reporter) connectionTrip(member string, took time.Duration) cluster.Rou
 	return cluster.RoundTrip{Last: took, Median: took, Samples: 1}
 }
 
-// LongestRoundTrip returns the highest round-trip time to any member, or 0 if none has been measured yet.
+// LongestRoundTrip returns the highest median round-trip time to any member, or 0 if none has been measured yet.
 func (r *Reporter) LongestRoundTrip() time.Duration {
 	longest := time.Duration(r.longestLink.Load())
 	for _, trip := range r.parts.Cluster.RoundTrips() {
@@ -221,7 +221,7 @@ func (r *Reporter) roundTrip(ctx context.Context, peer string) []Link {
 func (r *Reporter) measure(ctx context.Context, peer string) (cluster.RoundTrip, error) {
 	node := r.parts.Cluster
 	hasUDP := !node.IsLeaf(peer) && !node.Reach().Leaf
-	if hasUDP { // the Messenger applies its own timeout
+	if hasUDP { // a Messenger ping has its own timeout
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, portTimeout)
 		defer cancel()

@@ -8,8 +8,8 @@ import (
 	"github.com/parley-mesh/parley/cluster"
 )
 
-// Membership is a node's view of the other members. Comparing the views of several nodes reveals a split cluster.
-// Leaves are not included.
+// Membership is a node's view of the members. Comparing the views of several nodes reveals a split cluster. Leaves are
+// not included.
 type Membership struct {
 	// Alive lists the live members in name order, starting with the reporting node and wrapping around.
 	// In a large cluster it stops after 64 names, and Truncated is set.

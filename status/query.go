@@ -24,11 +24,12 @@ type Query struct {
 	// Fresh requests port checks that are at most one second old. The default is ten seconds.
 	Fresh bool `json:"fresh,omitempty"`
 
-	// DialBack makes the node ask up to two members to connect back to it, which takes four seconds if they
-	// cannot. Without Fresh, the result may be up to a minute old.
+	// DialBack makes the node ask up to two members to connect back to it, which takes up to about three seconds if
+	// they cannot. Without Fresh, the result may be up to a minute old.
 	DialBack bool `json:"dial_back,omitempty"`
 
-	// Peer requests only the round-trip time to the named member. Links is empty if none has been measured.
+	// Peer replaces all other checks with the round-trip time to the named member. Links is empty if that time cannot
+	// be measured.
 	Peer string `json:"peer,omitempty"`
 }
 

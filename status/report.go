@@ -43,7 +43,7 @@ type Report struct {
 	Stores     []Store    `json:"stores,omitempty"`    // only stores with a fault; not reported by earlier releases
 
 	Expires   time.Time `json:"expires,omitzero"`    // when the certificate expires, if the node has one
-	ValidFrom time.Time `json:"valid_from,omitzero"` // when the certificate became valid; zero from earlier releases
+	ValidFrom time.Time `json:"valid_from,omitzero"` // the certificate's NotBefore (1970 if it renews automatically); zero from earlier releases
 	Conflict  Conflict  `json:"conflict,omitzero"`   // the latest name conflict in the last 15 minutes
 
 	Trust    *Trust         `json:"trust,omitempty"`    // nil without an identity, and from earlier releases
@@ -71,7 +71,7 @@ type RevocationList struct {
 // Recent is how long a rejected peer or message remains in reports.
 const Recent = 5 * time.Minute
 
-// Rates holds message rates per second, for all kinds of messages except pings.
+// Rates holds the rates per second of sends, requests, pushes and broadcasts.
 type Rates struct {
 	Sent     float64 `json:"sent"`     // sent successfully
 	Received float64 `json:"received"` // received and handled
@@ -99,9 +99,9 @@ func (p Port) Closed() bool { return p == Refused || p == Silent }
 
 // Link describes the reporting node's connectivity to one member.
 //
-// For a failed member, only Gossip is checked, and for a leaf, nothing is checked. UDP is not checked if the reporting
-// node is a leaf, or if the member is behind a load balancer or tunnel. Rep and Pull are checked only for members that
-// run an earlier release, because current releases receive all traffic on the gossip port.
+// For a failed member, only Gossip is checked, and for a leaf, nothing is checked. UDP is empty if the reporting node
+// is a leaf, or if a member behind a load balancer or tunnel does not answer over UDP. Rep and Pull are checked only
+// for members that run an earlier release, because current releases receive all traffic on the gossip port.
 type Link struct {
 	Peer     string    `json:"peer"`            // the member's name
 	Addr     string    `json:"addr"`            // its gossip address
