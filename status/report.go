@@ -43,7 +43,7 @@ type Report struct {
 	Stores     []Store    `json:"stores,omitempty"`    // only stores with a fault; not reported by earlier releases
 
 	Expires   time.Time `json:"expires,omitzero"`    // when the certificate expires, if the node has one
-	ValidFrom time.Time `json:"valid_from,omitzero"` // the certificate's NotBefore (1970 if it renews automatically); zero from earlier releases
+	ValidFrom time.Time `json:"valid_from,omitzero"` // the certificate's NotBefore, which may be in 1970; zero from earlier releases
 	Conflict  Conflict  `json:"conflict,omitzero"`   // the latest name conflict in the last 15 minutes
 
 	Trust    *Trust         `json:"trust,omitempty"`    // nil without an identity, and from earlier releases

@@ -13,7 +13,8 @@ import (
 
 const maxWaiting = 16
 
-// waiting returns the maxWaiting longest queues of the outboxes, plus any shorter ones that are stuck.
+// waiting returns the maxWaiting longest queues of the outboxes, plus shorter ones that are stuck, up to maxList in
+// total.
 func (r *Reporter) waiting() (all []Waiting) {
 	var queues []outbox.Receiver
 	for _, box := range r.outboxes.all() {
