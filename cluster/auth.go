@@ -47,7 +47,6 @@ func LoadSecurity(dir string) (*Security, error) {
 	return securityOf(id)
 }
 
-// securityOf pairs id with its gossip keys, which come from the charter or else from the identity's key file.
 func securityOf(id *identity.Identity) (*Security, error) {
 	key := friend.Of(id).Charter.State().GossipKey()
 	if key == nil && charter.IsNodeCert(id.Certificate()) {

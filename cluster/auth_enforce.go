@@ -22,7 +22,6 @@ import (
 
 const reloadInterval = 10 * time.Second
 
-// watchIdentity periodically reloads the identity and applies any change, until the node stops.
 func (v *verifier) watchIdentity() {
 	n := v.node
 	interval := reloadInterval
@@ -81,8 +80,6 @@ func (v identityVersion) changeSince(before identityVersion) string {
 	return "reloaded the identity"
 }
 
-// applyIdentity signs the node's record again if its certificate was renewed, and rechecks the other nodes against
-// the current identity.
 func (v *verifier) applyIdentity() {
 	n := v.node
 	err := n.publisher.update("renew", n.publisher.refreshRecordLocked)

@@ -100,7 +100,6 @@ func LoadKeyring(path string) (*Keyring, error) {
 
 const sinceFormat = "2006-01-02T15:04:05.000Z"
 
-// sinceMark starts the key file comment that records when the primary key came into use.
 const sinceMark = "# in use since "
 
 func parseKeyring(text string) (*Keyring, error) {
@@ -155,7 +154,6 @@ func (k *Keyring) Secrets() [][]byte {
 	return secrets
 }
 
-// load returns the current state. A nil ring has no keys.
 func (k *Keyring) load() keyState {
 	if k == nil || k.state.Load() == nil {
 		return keyState{}
@@ -316,7 +314,7 @@ func (k *Keyring) storeLocked(s *keyState) error {
 	return nil
 }
 
-// noteStoredLocked updates the warning about unsaved keys. k.changing is held.
+// k.changing is held.
 func (k *Keyring) noteStoredLocked(err error) {
 	if err == nil {
 		k.unstored.Store(nil)
