@@ -56,7 +56,6 @@ func ParseRelayAnswer(b []byte) (result RelayResult, rest []byte, err error) {
 	return RelayResult(n), rest, err
 }
 
-// parseMark splits off the first byte of b, which must be in the range [1, most].
 func parseMark(b []byte, what string, most byte) (byte, []byte, error) {
 	if len(b) == 0 {
 		return 0, nil, &FormatError{What: what, Err: ErrTruncated}

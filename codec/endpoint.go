@@ -41,7 +41,7 @@ func (e Endpoint) IsSP() bool {
 
 // endpointParts holds the unvalidated parts of "scheme://authority/rest".
 type endpointParts struct {
-	isURL     bool // the endpoint contains "://"
+	isURL     bool
 	scheme    string
 	authority string // host and port
 	host      string // without brackets

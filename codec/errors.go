@@ -76,7 +76,7 @@ func (e *LimitError) Error() string {
 // NameError reports an invalid name, topic, tag or endpoint, and what is allowed.
 // It wraps a *LimitError if the value is too long.
 type NameError struct {
-	What    string // "node name", "service name", "topic", "tag key", "tag value" or "endpoint"
+	What    string // such as "node name", "service name", "topic", "tag key", "tag value" or "endpoint"
 	Value   string // as given; credentials in an endpoint are masked
 	Reason  string // what is wrong with it
 	Allowed string // a description of the valid values

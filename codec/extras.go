@@ -43,7 +43,6 @@ func (x *Extras) none() bool {
 	return !x.Resent && !x.Accept && x.Key == "" && x.TTL == 0 && x.Age == 0 && x.Job.Group == ""
 }
 
-// size returns the number of bytes that x adds to an envelope.
 func (x *Extras) size() int {
 	if x.none() {
 		return 0

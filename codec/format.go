@@ -473,7 +473,6 @@ const (
 	replyHeader    = 28
 )
 
-// append64 appends each number as 8 big-endian bytes.
 func append64(dst []byte, numbers ...uint64) []byte {
 	for _, n := range numbers {
 		dst = binary.BigEndian.AppendUint64(dst, n)
