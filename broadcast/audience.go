@@ -60,7 +60,6 @@ func (b *Broadcaster) knownAudience(ctx context.Context, group string) (audience
 	return to, err
 }
 
-// notePartial adds a partialViewError to the unreached nodes if err is ErrPartialView.
 func (a *audience) notePartial(err error) {
 	if errors.Is(err, wiring.ErrPartialView) {
 		a.addUnreached(cmp.Or(a.group, allNodes), &partialViewError{wiring.WhyPartial(err), err})

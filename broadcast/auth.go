@@ -33,7 +33,6 @@ func (b *Broadcaster) mayAccept(ctx context.Context, from, topic string) bool {
 	return false
 }
 
-// purpose is the signing purpose for broadcast envelopes; see package identity.
 const purpose = "broadcast"
 
 // A signedEnvelope is an envelope that other nodes may have forwarded. In a secured cluster, it carries its sender's
@@ -116,7 +115,6 @@ func (b *Broadcaster) verifyGossip(l *signedEnvelope) error {
 	return err
 }
 
-// mayBeForgotten reports whether a best-effort message is too old to determine whether it is a duplicate.
 func (b *Broadcaster) mayBeForgotten(env *codec.Envelope) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -136,8 +134,6 @@ func (b *Broadcaster) connectedPeer(ctx context.Context) *identity.Peer {
 	return peer
 }
 
-// mayDeliver reports whether the policy allows the sender of l to broadcast on its topic. It counts and logs a
-// rejection.
 func (b *Broadcaster) mayDeliver(l *signedEnvelope) bool {
 	if b.identity == nil || b.identity.Allows(l.peer, "broadcast", l.env.Topic) {
 		return true

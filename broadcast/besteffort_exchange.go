@@ -59,7 +59,6 @@ func (b *Broadcaster) merge(state []byte, fresh bool) {
 
 func (b *Broadcaster) predatesOpen(age time.Duration) bool { return time.Since(b.opened) < age }
 
-// skip marks a message as seen without delivering it.
 func (b *Broadcaster) skip(l *signedEnvelope) {
 	b.mu.Lock()
 	_, seen := b.seen.get(keyOf(&l.env))

@@ -74,7 +74,6 @@ func (b *Broadcaster) receivePayload(payload []byte, isDirect bool) {
 	}
 }
 
-// receiveUnacked handles a reliable broadcast that was sent with SendReliable because this node has no Messenger.
 func (b *Broadcaster) receiveUnacked(l *signedEnvelope) error {
 	if b.hasMessenger {
 		return errNotAcked
@@ -111,7 +110,6 @@ func (b *Broadcaster) receiveBestEffort(l *signedEnvelope, payload []byte, by ro
 	return nil
 }
 
-// process verifies, relays and delivers a best-effort message, unless it is a duplicate.
 func (b *Broadcaster) process(l *signedEnvelope, payload []byte, age time.Duration, by route) (isNew bool, err error) {
 	if b.isKnown(&l.env) {
 		return false, nil
@@ -152,7 +150,6 @@ func (b *Broadcaster) carrierOf(k key) uint64 {
 	return carrier
 }
 
-// isKnown reports whether a best-effort message was seen before, or was sent by this instance.
 func (b *Broadcaster) isKnown(env *codec.Envelope) bool {
 	if env.ID.Instance() == b.inst {
 		return true // this node's own message, relayed back

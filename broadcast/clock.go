@@ -18,7 +18,6 @@ const (
 	clockNoticeInterval = 10 * time.Second // minimum time between a receiver's notices, and the timeout for each
 )
 
-// sendClockNotice sends this node's time to node in the background, unless a notice was sent recently.
 func (b *Broadcaster) sendClockNotice(node string) {
 	if b.sender == nil || node == b.self || b.clockNoticeSent.Swap(true) || !b.begin() {
 		return

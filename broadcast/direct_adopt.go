@@ -40,7 +40,7 @@ func (m heldMessage) size() int { return len(m.payload) + entryOverhead }
 
 // A carrier is a receiver's state for one node that sends batches to it.
 type carrier struct {
-	seal      []byte // the seal of the last message
+	seal      []byte
 	lastBatch time.Time
 	held      []heldMessage // sorted by position
 	bytes     int           // total size of held
@@ -152,7 +152,6 @@ func (b *Broadcaster) hold(h batchHeader, seal []byte, messages []heldMessage) {
 	}
 }
 
-// watchCarriers periodically adopts the messages of carriers that are gone. It runs until no carrier is left.
 func (b *Broadcaster) watchCarriers() {
 	for anyLeft := true; anyLeft && await.Sleep(b.ctx, adoptionInterval/2+rand.N(adoptionInterval)); {
 		isAlive := func(uint64) bool { return true }
@@ -168,8 +167,6 @@ func (b *Broadcaster) watchCarriers() {
 	}
 }
 
-// adopt takes over the messages of a carrier that is gone, and sends them to all members. It skips those that another
-// node has adopted.
 func (b *Broadcaster) adopt(instance uint64, messages []heldMessage) {
 	b.mu.Lock()
 	messages = slices.DeleteFunc(messages, func(m heldMessage) bool {
