@@ -31,7 +31,7 @@ func charterSender(conn *control.Conn) func([]byte) {
 	}
 }
 
-// clientAdmittedLocked implements controlProtocol. Node.mu is held.
+// Node.mu is held.
 func (cl *charterLinks) clientAdmittedLocked(c *client) {
 	n, r := cl.node, c.record
 	if c.level < wire.LevelFleet || !r.Leaf && !r.Observer {
@@ -57,7 +57,7 @@ func (cl *charterLinks) clientFrame(c *client, kind byte, body []byte) error {
 	return link.Receive(body)
 }
 
-// clientDroppedLocked implements controlProtocol. Node.mu is held.
+// Node.mu is held.
 func (cl *charterLinks) clientDroppedLocked(c *client) {
 	if link := cl.clients[c]; link != nil {
 		link.Close()
@@ -65,7 +65,7 @@ func (cl *charterLinks) clientDroppedLocked(c *client) {
 	}
 }
 
-// homeConnectedLocked implements controlProtocol. Node.mu is held.
+// Node.mu is held.
 func (cl *charterLinks) homeConnectedLocked(hc *homeConn) {
 	n := cl.node
 	if !n.followsHomesLocked() {
@@ -90,7 +90,7 @@ func (cl *charterLinks) homeFrame(hc *homeConn, kind byte, body []byte) error {
 	return link.Receive(body)
 }
 
-// homeDroppedLocked implements controlProtocol. Node.mu is held.
+// Node.mu is held.
 func (cl *charterLinks) homeDroppedLocked(hc *homeConn) {
 	if link := cl.homes[hc]; link != nil {
 		link.Close()

@@ -44,7 +44,6 @@ type listedRejection struct {
 	identityChanged <-chan struct{} // closed when this node's identity changes; nil without an identity
 }
 
-// isOutdated reports whether this node's certificate, CA or revocation list has changed since the rejection.
 func (r listedRejection) isOutdated() bool {
 	select {
 	case <-r.identityChanged:
@@ -54,7 +53,6 @@ func (r listedRejection) isOutdated() bool {
 	}
 }
 
-// noteRejection counts, lists and logs a packet or stream that the transport has dropped.
 func (v *verifier) noteRejection(peer net.Addr, err error) {
 	n := v.node
 	handshake, inHandshake := err.(*mlnet.HandshakeError)
@@ -238,7 +236,6 @@ func (v *verifier) noteAccepted() {
 	}
 }
 
-// refusal returns the latest Refusal, unless the certificate has since been accepted or renewed.
 func (v *verifier) refusal() Refusal {
 	r := v.lastRefusal.Load()
 	if r == nil || !bytes.Equal(r.certificate, v.node.certificate()) {

@@ -36,7 +36,7 @@ type revocations struct {
 
 const revocationsState = wire.ReservedState + "revoked"
 
-// start loads the lists from the data directory and starts sharing them. It runs before the node accepts any peer.
+// start must run before the node accepts any peer.
 func (v *revocations) start() {
 	n := v.node
 	if dir := n.settings.DataDir; dir != "" {

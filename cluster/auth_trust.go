@@ -216,7 +216,7 @@ func (j *joiner) awaitCatchUp(ctx context.Context) error {
 	return n.gate.Await(ctx)
 }
 
-// startTrust starts the trust manager. It must run before the node accepts any peer.
+// startTrust must run before the node accepts any peer.
 func (n *Node) startTrust() {
 	t := &trustHost{n: n}
 	n.trust = trust.New(n.ctx, trust.Config{

@@ -34,7 +34,7 @@ type verifier struct {
 	node         *Node
 	requestsSent atomic.Uint64
 	requestsSeen map[string]uint64 // highest request number by kind and instance; guarded by Node.mu
-	guards       sync.Map          // maps each guarded connection to its check; see guard
+	guards       sync.Map          // maps each guarded connection to its check
 	lastRefusal  atomic.Pointer[certificateRefusal]
 
 	checking  await.Mutex // held by checkCertificates; guards lastCheck
@@ -131,7 +131,7 @@ func (v *verifier) signRequest(kind byte, body []byte) (_ []byte, err error) {
 	return q.Payload(), err
 }
 
-// parseRequest returns a request without verifying it. Without certificates, the payload is the body.
+// parseRequest returns a request without verifying it.
 func (v *verifier) parseRequest(kind byte, payload []byte) wire.Request {
 	if v.node.identity == nil {
 		return wire.Request{Kind: kind, Body: payload}
@@ -242,10 +242,8 @@ func (p *publisher) newSeal(purpose string, message ...[]byte) ([]byte, error) {
 	return p.node.identity.Seal(purpose, message...)
 }
 
-// certificatePacket caches the message that announces this node's certificate.
 type certificatePacket struct{ certificate, msg []byte }
 
-// spreadCertificate sends the certificate to all members, if the node uses short seals and has not sent it yet.
 func (p *publisher) spreadCertificate() {
 	n := p.node
 	certificate := n.certificate()
