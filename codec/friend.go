@@ -11,7 +11,6 @@ type outboxJobFlags struct {
 	Strict bool
 }
 
-// outboxItemJob holds the part of an OutboxItem that only Parley's own packages use.
 type outboxItemJob struct {
 	// Number is the number in the message's job ID, or 0. It requires protocol.LevelJobIDs. An OutboxJob has
 	// the number in Seq instead.

@@ -207,7 +207,6 @@ func (r *reader) headers() Headers {
 	return h
 }
 
-// prefixSize returns the number of bytes that the headers add to an envelope.
 func (h Headers) prefixSize() int {
 	if h.IsZero() {
 		return 0

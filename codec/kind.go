@@ -59,7 +59,6 @@ func (s Status) known() bool { return s <= StatusForbidden }
 // String returns the status in words, in lower case, such as "no handler".
 func (s Status) String() string { return nameOf(s, statusNames[:], "status(%d)") }
 
-// nameOf returns names[n], falling back to the format string unknown.
 func nameOf[T ~uint8](n T, names []string, unknown string) string {
 	if int(n) < len(names) && names[n] != "" {
 		return names[n]

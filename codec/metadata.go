@@ -35,7 +35,6 @@ type Metadata struct {
 	States ServiceFilter // a filter of the names of the node's shared states; empty if it has none
 }
 
-// revisionTag is the tag that encodes Metadata.Revision; see Version.
 const revisionTag = "parley/services"
 
 const (
@@ -45,7 +44,6 @@ const (
 	flagsKnown   = flagLeaving | flagObserver | flagLeaf
 )
 
-// metadataElements is the length of the array; see Version.
 const metadataElements = 7
 
 var errZero = errors.New("must not be 0")

@@ -5,7 +5,6 @@ import (
 	"strings"
 )
 
-// alsoTag is the tag that encodes Metadata.Also; see Version.
 const alsoTag = "parley/also"
 
 // maxAlso limits Metadata.Also, since peers dial each address.

@@ -69,8 +69,6 @@ func (f ServiceFilter) tagValue() string {
 	return filterVersion + base64.RawURLEncoding.EncodeToString([]byte(f))
 }
 
-// takeFilter moves the filter from the tags to its field. A value that is not a valid filter stays as an ordinary
-// tag.
 func (m *Metadata) takeFilter() {
 	if f := parseFilter(m.Tags[filterTag]); f != "" {
 		m.Filter = f

@@ -2,14 +2,12 @@ package codec
 
 import "net/netip"
 
-// These tags encode Metadata.Home and Metadata.At; see Version.
 const (
 	homeTag   = "parley/home"
 	homeValue = "leaves"
 	atTag     = "parley/at"
 )
 
-// parseAt parses a value of atTag, which must be an IP address in canonical form.
 func parseAt(value string) (netip.Addr, bool) {
 	ip, err := netip.ParseAddr(value)
 	return ip, err == nil && ip.Zone() == "" && ip.Unmap().String() == value

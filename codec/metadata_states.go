@@ -5,7 +5,6 @@ import (
 	"slices"
 )
 
-// statesTag is the tag that encodes Metadata.States; see Version.
 const statesTag = "parley/states"
 
 // minStatesFilter is the minimum filter size in bytes, which suits up to four names.

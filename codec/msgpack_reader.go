@@ -55,7 +55,6 @@ func (r *reader) msgpackHead() (_ msgpackType, n uint64) {
 	return mpNegative, 0
 }
 
-// timestamp reads the type of an extension of size bytes, and rejects anything but a timestamp. It returns size.
 func (r *reader) timestamp(size uint64) uint64 {
 	if c := int8(r.uint(1)); c != -1 || size != 4 && size != 8 && size != 12 {
 		r.check("", fmt.Errorf("%w: extension %d of %d bytes, only timestamps are known", ErrType, c, size))
@@ -63,7 +62,6 @@ func (r *reader) timestamp(size uint64) uint64 {
 	return size
 }
 
-// msgpack reads the header of a field and checks its type.
 func (r *reader) msgpack(field string, want msgpackType) uint64 {
 	r.field = field
 	got, n := r.msgpackHead()
