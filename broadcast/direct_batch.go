@@ -97,7 +97,6 @@ func appendSized(b, field []byte) []byte {
 	return append(binary.AppendUvarint(b, uint64(len(field))), field...)
 }
 
-// checksumOf returns the checksum of a seal, or 0 for none.
 func checksumOf(seal []byte) uint32 {
 	if len(seal) == 0 {
 		return 0
@@ -169,7 +168,6 @@ func (r *batchReader) next() (payload []byte, age time.Duration, err error) {
 	return codec.AppendSealed(payload, r.seal, envelope), age, nil
 }
 
-// number reads a varint that must not exceed limit. After an error, it returns 0.
 func (r *batchReader) number(limit uint64) uint64 {
 	value, size := binary.Uvarint(r.rest)
 	if size <= 0 || value > limit {

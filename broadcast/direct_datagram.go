@@ -49,8 +49,7 @@ func (o *outgoing) sendDatagram(f *feed, work backlog) int {
 	return 0
 }
 
-// awaitAck waits up to timeout plus ackTime for an acknowledgment. It recomputes ackTime, which may grow during the
-// wait.
+// awaitAck recomputes ackTime, which may grow during the wait.
 func (o *outgoing) awaitAck(acked <-chan struct{}, peer wiring.DirectPeer, timeout time.Duration) bool {
 	start := time.Now()
 	timer := time.NewTimer(timeout)

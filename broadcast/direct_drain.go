@@ -58,7 +58,7 @@ func (o *outgoing) isSilentLocked(now time.Time) bool {
 	return true
 }
 
-// finish drains the log at shutdown. It counts and logs the messages that no member has acknowledged.
+// finish drains the log at shutdown.
 func (o *outgoing) finish(ctx context.Context) {
 	target := o.drain(ctx)
 	o.mu.Lock()
@@ -71,7 +71,6 @@ func (o *outgoing) finish(ctx context.Context) {
 	}
 }
 
-// close drains the log briefly, and stops all goroutines.
 func (o *outgoing) close() {
 	ctx, cancel := context.WithTimeout(o.ctx, drainSilence)
 	defer cancel()

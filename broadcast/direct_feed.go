@@ -57,7 +57,6 @@ type backlog struct {
 	bytes   int
 }
 
-// run sends batches until the member has all entries or is no longer alive.
 func (o *outgoing) run(f *feed) {
 	retry := await.Backoff{Min: 20 * time.Millisecond, Max: time.Second}
 	for {

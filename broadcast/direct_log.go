@@ -57,7 +57,6 @@ func (l *outgoingLog) bytesFrom(position uint64) int {
 	return int(l.bytes - l.from(position)[0].offset)
 }
 
-// trim drops the entries before a position, and then the oldest ones until the log is within its limits.
 func (l *outgoingLog) trim(position uint64, now time.Time) {
 	for position < l.end() && (l.bytesFrom(position) > maxLogBytes || now.Sub(l.from(position)[0].born) >= maxRecentAge) {
 		position++

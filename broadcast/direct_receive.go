@@ -76,7 +76,6 @@ func (b *Broadcaster) receiveBatch(batch []byte, from string, connected *identit
 	return r.batchHeader, nil
 }
 
-// processFromCarrier calls process for a message from a batch. For a duplicate, it records the new carrier.
 func (b *Broadcaster) processFromCarrier(l *signedEnvelope, payload []byte, age time.Duration, carrier uint64) error {
 	isNew, err := b.process(l, payload, age, route{carrier: carrier, isInOrder: true})
 	if !isNew && err == nil {

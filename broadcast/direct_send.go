@@ -21,7 +21,6 @@ import (
 //   - If the sender is gone, a receiver adopts the messages that may not have reached everyone (direct_adopt.go).
 
 const (
-	// maintenanceInterval is how often a non-empty log is checked for stalled feeds and membership changes.
 	maintenanceInterval = 100 * time.Millisecond
 
 	// A feed's messages are also gossiped if no acknowledgment arrives within stallTime plus ackTime.
@@ -72,7 +71,6 @@ func newOutgoing(b *Broadcaster) *outgoing {
 	return o
 }
 
-// send queues one of this node's messages for all members and for this node's leaves.
 func (o *outgoing) send(payload []byte) error {
 	if err := o.admit(payload); err != nil {
 		return err
@@ -97,7 +95,6 @@ func (o *outgoing) admit(payload []byte) error {
 	return nil
 }
 
-// forward queues adopted messages from other nodes for all members.
 func (o *outgoing) forward(messages []heldMessage) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -146,7 +143,6 @@ func (o *outgoing) updateFeedsLocked() {
 	o.progress.Notify()
 }
 
-// startFeedsLocked trims the log, and starts the feeds of the live members that are behind.
 func (o *outgoing) startFeedsLocked(now time.Time) {
 	needed := o.log.end()
 	for _, f := range o.feeds {
@@ -173,7 +169,6 @@ func (o *outgoing) startFeedsLocked(now time.Time) {
 	}
 }
 
-// fastestLocked returns the feed of the live member that has acknowledged the most, or nil.
 func (o *outgoing) fastestLocked() (fastest *feed) {
 	for _, f := range o.feeds {
 		if f.peer.IsAlive && (fastest == nil || f.next > fastest.next) {
@@ -188,8 +183,6 @@ func (o *outgoing) isFarBehindLocked(f *feed, now time.Time) bool {
 	return o.log.bytesFrom(f.next) > maxLogBytes/2 || len(pending) > maxLagMessages && now.Sub(pending[0].queued) > maxLagTime
 }
 
-// maintain periodically updates the feeds, gossips stalled messages and reports dropped ones. It runs until the log
-// is empty.
 func (o *outgoing) maintain() {
 	for isMaintaining := true; isMaintaining && await.Sleep(o.ctx, maintenanceInterval); {
 		o.mu.Lock()
@@ -224,7 +217,6 @@ func (o *outgoing) stalledLocked(now time.Time) []logEntry {
 	return stalled[max(0, len(stalled)-maxRecent):]
 }
 
-// takeDroppedLocked returns and resets the number of messages that each live member has missed.
 func (o *outgoing) takeDroppedLocked() map[string]int {
 	dropped := make(map[string]int)
 	for _, f := range o.feeds {

@@ -100,7 +100,6 @@ type refusal struct {
 func (r *refusal) Error() string             { return r.text }
 func (r *refusal) ReplyStatus() codec.Status { return r.status }
 
-// isNoListener reports whether a Handler has rejected a message because its topic has no listener.
 func isNoListener(err error) bool {
 	rejection, ok := errors.AsType[interface {
 		error
@@ -127,7 +126,6 @@ func malformed(format string, args ...any) *refusal {
 	return &refusal{codec.StatusMalformed, fmt.Sprintf(format, args...)}
 }
 
-// checkTopic rejects invalid and reserved topics. It applies to both sent and received broadcasts.
 func checkTopic(topic string) error {
 	if protocol.IsReserved(topic) {
 		return fmt.Errorf("topic %q: %w", topic, ErrReservedTopic)
