@@ -112,7 +112,6 @@ const (
 	headersIPv6  = 40 + 8
 )
 
-// fitMTU lowers memberlist's UDPBufferSize so that packets fit Config.MTU.
 func (s *settings) fitMTU(bufferSize int) int {
 	if s.MTU == 0 {
 		return bufferSize

@@ -107,7 +107,6 @@ func (d *dialer) findRelay(ctx context.Context, r *roster.Record, timeout time.D
 	return ""
 }
 
-// HomeError implements underlay.Inspector.
 func (d *dialer) HomeError() error {
 	n := d.node
 	n.mu.RLock()
@@ -118,7 +117,6 @@ func (d *dialer) HomeError() error {
 	return n.homes.latestFailureLocked()
 }
 
-// Away implements underlay.Inspector.
 func (d *dialer) Away() map[string]bool {
 	n := d.node
 	away := make(map[string]bool)
@@ -149,10 +147,8 @@ func (d *dialer) dialForProbe(ctx context.Context, name, service string) (net.Co
 	return conn, nil
 }
 
-// Forgotten implements underlay.Inspector.
 func (d *dialer) Forgotten(name string) bool { return d.node.isForgotten(name) }
 
-// ManualCertificate implements underlay.Inspector.
 func (d *dialer) ManualCertificate(name string) (cert *x509.Certificate, expired bool) {
 	n := d.node
 	n.mu.RLock()

@@ -135,7 +135,6 @@ func (n *Node) ProbeMTU(ctx context.Context, name string) (mtu int, err error) {
 	return mtu, nil
 }
 
-// packetOverhead returns the bytes that encryption, UDP and IP add to a packet for r.
 func (n *Node) packetOverhead(r *roster.Record) int {
 	overhead := headersIPv6
 	if n.dialer.PacketAddr(r).Addr().Is4() {

@@ -113,7 +113,6 @@ func (d *dialer) route(key, addr string) mlnet.DialFunc {
 	return nil
 }
 
-// OuterAddr implements underlay.Paths.
 func (d *dialer) OuterAddr() netip.AddrPort {
 	if mapped := d.node.reachability.addresses().mapped.ip; mapped.Is4() {
 		return d.node.reachability.withPort(mapped)
@@ -127,7 +126,6 @@ func (d *dialer) expect(token wire.Token) (arrived <-chan net.Conn, done func())
 	return d.Expected.Expect(token)
 }
 
-// dialWithPreamble connects to a gossip address and sends preamble, without waiting for a response.
 func (d *dialer) dialWithPreamble(ctx context.Context, addr netip.AddrPort, preamble []byte) (net.Conn, error) {
 	conn, err := d.Transport.DialForPreamble(ctx, addr, false)
 	if err != nil {
@@ -164,7 +162,6 @@ func (d *dialer) noteRecordLocked(previous, r *roster.Record) {
 	}
 	d.NoteRecord(previous, r)
 	if previous != nil && !slices.Equal(previous.Addrs(), r.Addrs()) {
-		// Close connections within the local network if the peer no longer has the address that they use.
 		d.closeConns(func(route conns.Route) bool {
 			return route.Peer == r.Name && !route.LeavesSite() && !r.HasIP(route.Remote)
 		})
@@ -225,7 +222,6 @@ func (d *dialer) addCounts(s *Stats) {
 	s.StreamsRefused += c.StreamsRefused.Load()
 }
 
-// MayOffer implements underlay.Paths.
 func (d *dialer) MayOffer(node, name string) bool {
 	n := d.node
 	if n.identity == nil {
@@ -246,7 +242,7 @@ func (d *dialer) AddActivitySource(heard underlay.ActivitySource) (remove func()
 	return func() { d.activitySources.Delete(&heard) }
 }
 
-// hasHeard reports whether any data from r has arrived within the given duration. Node.mu is not held.
+// Node.mu is not held.
 func (d *dialer) hasHeard(r *roster.Record, within time.Duration) bool {
 	for heard := range d.activitySources.Range {
 		if time.Since((*heard.(*underlay.ActivitySource))(r.Name, r.Instance)) < within {
@@ -308,7 +304,6 @@ func (h dialHost) CheckRelay(request wire.ConnectRequest, to *roster.Record) err
 	return nil
 }
 
-// isRenewed reports whether err is a certificate expiry, and the named node has since obtained a valid certificate.
 func (h dialHost) isRenewed(name string, err error) bool {
 	r := h.n.current(name)
 	return errors.Is(err, identity.ErrExpired) && r != nil && certificateError(h.n.identity, r) == nil
@@ -318,8 +313,7 @@ func (h dialHost) Guard(end func(), check func() error) (release func()) {
 	return h.n.verifier.guard(&funcCloser{end}, check)
 }
 
-// funcCloser adapts a function to the closer that verifier.guard takes. It is a struct because a func cannot be a map
-// key.
+// funcCloser is a struct because a func cannot be a map key.
 type funcCloser struct{ end func() }
 
 func (e *funcCloser) Close() { e.end() }
