@@ -39,7 +39,6 @@ func versionWithOutput(hasOutput bool) byte {
 	return Version
 }
 
-// newOutputReader is like newReader, but also accepts outputVersion, and reports whether b has that version.
 func newOutputReader(what string, b []byte) (r reader, hasOutput bool) {
 	if len(b) > 0 && b[0] == outputVersion {
 		return reader{b: b[1:], what: what}, true

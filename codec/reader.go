@@ -30,7 +30,6 @@ func parsed[T any](r *reader, v T) (zero T, _ error) {
 	return v, nil
 }
 
-// check records err as r's error, unless err is nil or r has already failed. An empty field defaults to r.field.
 func (r *reader) check(field string, err error) {
 	if err != nil && r.err == nil {
 		r.b, r.err = nil, &FormatError{What: r.what, Field: cmp.Or(field, r.field), Err: err}
@@ -64,7 +63,6 @@ func (r *reader) has(n uint64, unit string, size uint64) bool {
 
 func (r *reader) rest() []byte { return r.bytes(uint64(len(r.b))) }
 
-// uint reads a big-endian integer of size bytes.
 func (r *reader) uint(size uint64) (n uint64) {
 	for _, c := range r.bytes(size) {
 		n = n<<8 | uint64(c)

@@ -121,7 +121,6 @@ func wireText(s string) string {
 	}, s), MaxText)
 }
 
-// truncate shortens s to at most n bytes, on a rune boundary if s is valid UTF-8.
 func truncate(s string, n int) string {
 	if len(s) <= n {
 		return s
