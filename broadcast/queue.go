@@ -17,7 +17,6 @@ const (
 	parts = 4 // 1/parts of each limit is reserved for senders that use less than that
 )
 
-// share returns the part of a limit that is reserved for senders with little traffic.
 func share(most int) int { return (most + parts - 1) / parts }
 
 var (
@@ -36,13 +35,12 @@ type job struct {
 
 func (j *job) size() int { return len(j.msg.Topic) + len(j.msg.Body) }
 
-// load is a number of jobs and their total size.
 type load struct{ items, bytes int }
 
 func (l *load) add(j *job)    { l.items++; l.bytes += j.size() }
 func (l *load) remove(j *job) { l.items--; l.bytes -= j.size() }
 
-// fits reports whether j can be added within the limits. An empty load accepts a job of any size.
+// An empty load accepts a job of any size.
 func (l load) fits(j *job, items, bytes int) bool {
 	return l.items == 0 || l.items < items && l.bytes+j.size() <= bytes
 }
@@ -54,7 +52,7 @@ type queue struct {
 	maxItems, maxBytes, maxWaiting int
 
 	mu       sync.Mutex
-	nonEmpty sync.Cond // signaled when an item is added or the queue is closed
+	nonEmpty sync.Cond
 	items    []*job
 	all      load            // total load of items
 	from     map[string]load // load of items, by sender
@@ -63,7 +61,7 @@ type queue struct {
 
 	admitted, finished int // total numbers of jobs
 	flushes            []*flush
-	progress           await.Notifier // notified when a job is finished, or the queue is closed
+	progress           await.Notifier
 }
 
 // A flush counts the unfinished jobs whose number is at most last. Jobs may finish in any order.
@@ -81,7 +79,6 @@ func newQueue(items, bytes, waiting int) *queue {
 	return q
 }
 
-// offer queues j without blocking, or fails if the queue is full.
 func (q *queue) offer(j *job) error {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -95,7 +92,6 @@ func (q *queue) offer(j *job) error {
 	return nil
 }
 
-// put queues j, waiting for space until ctx is done.
 func (q *queue) put(ctx context.Context, j *job) error {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -177,7 +173,6 @@ func (q *queue) admitLocked() {
 	}
 }
 
-// take waits for the next job. It returns false when the queue is closed.
 func (q *queue) take() (*job, bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()

@@ -115,7 +115,6 @@ func (r *recent) encode(now time.Time) []byte {
 	return b
 }
 
-// A record is one message in another node's state.
 type record struct {
 	age     time.Duration
 	payload []byte // validated but kept encoded, because decoding would multiply its size

@@ -20,7 +20,6 @@ const (
 	downTimeout = 10 * time.Second
 )
 
-// members returns the recipients, and the expected members that are not among them.
 func (b *Broadcaster) members() (live map[string]bool, unreached map[string]error) {
 	if b.deps.roster != nil {
 		unreached = b.deps.roster.Expected("", RestartWindow)
@@ -61,7 +60,6 @@ func (b *Broadcaster) answerDown(ctx context.Context, _ string, group []byte) ([
 // usually just joined, and gossip does not inform it of members that went down earlier.
 func (b *Broadcaster) isObserver() bool { return b.deps.roster != nil && b.deps.roster.IsObserver() }
 
-// downList is the result of asking members which nodes are down.
 type downList struct {
 	member string // the member that answered or, if err is set, one that did not
 	names  []string
@@ -98,7 +96,6 @@ func (b *Broadcaster) fetchDown(ctx context.Context, to audience) (list downList
 	return list
 }
 
-// addTo adds the nodes in l to a.unreached, skipping those that the audience already lists.
 func (l downList) addTo(a *audience) {
 	if target := cmp.Or(a.group, allNodes); l.err != nil && a.unreached[target] == nil {
 		// Do not wrap the cause, because callers could mistake it for the outcome of the broadcast itself.

@@ -86,7 +86,6 @@ func (m *Messenger) onIntake(in *sp.Inbound, b *flush.Batch) bool {
 	}
 	r := m.startRouteFor(conn.intake, env, in)
 	if r.starter == nil {
-		// The topic has no Starter, or the sender is not authorized to use it.
 		return false
 	}
 	p := &Pending{m: m, route: r, id: env.ID}
@@ -114,7 +113,6 @@ func (m *Messenger) isStartable(env *codec.Envelope) bool {
 	return !protocol.IsReserved(env.Topic) && m.isReceiver(env) && !m.cfg.exceedsLimit(env.Timeout)
 }
 
-// startRouteFor returns the cached route for env. On a miss, it creates a route and evicts the oldest.
 func (m *Messenger) startRouteFor(t *intake, env *codec.Envelope, in *sp.Inbound) *startRoute {
 	rules := m.rules()
 	for _, r := range t.routes {
@@ -248,7 +246,6 @@ func (p *Pending) Err() error {
 	return context.Cause(&p.ctx)
 }
 
-// start passes an admitted message to the Starter. If Start declines the message, Handle runs in a new goroutine.
 func (p *Pending) start(msg *Message, b *flush.Batch) {
 	m := p.m
 	m.watchSenders()
@@ -283,7 +280,6 @@ func (p *Pending) recoverPanic(returned *bool) {
 	}
 }
 
-// answer records the result a, releases the resources that admit acquired, and queues the reply.
 func (p *Pending) answer(a once.Answer, b *flush.Batch) {
 	m := p.m
 	r := codec.Reply{ID: p.id, Status: a.Status, Text: a.Text, Body: a.Body}
