@@ -11,7 +11,6 @@ import (
 	"github.com/parley-mesh/parley/internal/net/underlay"
 )
 
-// outbound holds the resolver and network for outgoing connections, which may use Config.Proxy.
 type outbound struct {
 	network    underlay.Network
 	lookupSeed seeds.Lookup

@@ -17,7 +17,6 @@ import (
 
 func (d *dialer) shareForeign(port uint16) (stop func()) { return d.ports.ShareForeign(port) }
 
-// Share implements underlay.Router.
 func (d *dialer) Share(ln net.Listener) net.Listener { return d.ports.Share(ln) }
 
 func (d *dialer) dialOwnPort(ctx context.Context, port uint16) (net.Conn, error) {

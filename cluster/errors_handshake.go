@@ -16,7 +16,6 @@ import (
 	"github.com/parley-mesh/parley/internal/net/sockerr"
 )
 
-// contextErrAfter is like contextErr, but wraps the result in a StallError if err contains one.
 func contextErrAfter(ctx context.Context, err error) error {
 	cause := contextErr(ctx)
 	if cause != nil && errors.As(err, new(*middlebox.StallError)) {

@@ -68,7 +68,6 @@ func contextErr(ctx context.Context) error {
 	return context.Cause(ctx)
 }
 
-// localState returns the data that this node adds to a state exchange.
 func (j *joiner) localState() []byte {
 	n := j.node
 	s := wire.State{From: wire.Instance{Name: n.name, ID: n.instance}, Signed: n.identity != nil, Consumer: n.inbox.state()}
@@ -145,7 +144,6 @@ const (
 	digestMisses    = 2  // consecutive mismatches that trigger a repair
 )
 
-// comparison tracks member list digest mismatches, and decides when to repair them.
 type comparison struct {
 	mu      sync.Mutex
 	agreed  time.Time // time of the latest match
@@ -154,7 +152,6 @@ type comparison struct {
 	backoff time.Duration
 }
 
-// ackPayload returns what this node adds to the ack of a probe.
 func (j *joiner) ackPayload() []byte {
 	n := j.node
 	recent, known := n.inbox.digest()
@@ -171,7 +168,6 @@ func (j *joiner) ackPayload() []byte {
 	return b
 }
 
-// handleAck compares a peer's digest with this node's.
 func (j *joiner) handleAck(other *memberlist.Node, took time.Duration, payload []byte) {
 	n := j.node
 	n.timing.noteRoundTrip(other.Name, took)
@@ -202,7 +198,6 @@ func (j *joiner) handleLateAck(key string, took time.Duration, payload []byte) {
 	j.compareAck(payload)
 }
 
-// compareAck records whether a peer's ack equals the one that this node would send.
 func (j *joiner) compareAck(payload []byte) {
 	if isSettledAck(payload) && bytes.Equal(payload[:settledSize], j.ackPayload()) {
 		j.node.agreement.note(allAgree)
@@ -268,7 +263,6 @@ func (j *joiner) repair(addr netip.AddrPort) {
 	}
 }
 
-// noteHelped resets the backoff after a repair that changed the member list, and allows another repair at next.
 func (c *comparison) noteHelped(next time.Time) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -304,7 +298,7 @@ const (
 	mayDiffer
 )
 
-// noteChange records that the member list changed. Any lock may be held.
+// noteChange may be called with any lock held.
 func (a *agreement) noteChange() {
 	a.mu.Lock()
 	defer a.mu.Unlock()
