@@ -4,8 +4,8 @@ import (
 	"encoding/binary"
 )
 
-// Levels of the Messenger protocol; see [Version]. Level 4 adds series of pushes. Level 5 adds the attempts
-// and results of stored messages. This release implements level 6, which adds [Job.Place].
+// Levels of the Messenger protocol; see [Version]. Level 4 adds series of pushes. Level 5 adds the attempts and results
+// of stored messages. Level 6 adds [Job.Place].
 const (
 	// Protocol is level 2, which adds headers, short frames and splices.
 	Protocol = 2

@@ -117,8 +117,6 @@ const (
 	topicUnsteady
 )
 
-// append encodes list. It truncates the list, and marks it as Cut, if dst would exceed limit bytes or the list
-// exceeds MaxTopicInstances.
 func (list TopicInstances) append(dst []byte, limit int) []byte {
 	flagsAt := len(dst)
 	dst = append(dst, flagIf(list.Cut, topicCut)|flagIf(list.Unsteady, topicUnsteady))

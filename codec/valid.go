@@ -74,7 +74,7 @@ func validText(what, s string, limit int, ok func(rune) bool, allowed string) er
 		return &NameError{What: what, Value: s, Reason: lengthReason(s), Allowed: allowed, limit: limit}
 	}
 	for i, c := range s {
-		if ' ' <= c && c <= '~' { // printable ASCII is always valid
+		if ' ' <= c && c <= '~' {
 			continue
 		}
 		if _, size := utf8.DecodeRuneInString(s[i:]); c == utf8.RuneError && size == 1 {

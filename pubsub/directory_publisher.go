@@ -189,7 +189,6 @@ func (x *publisher) refreshPeersLocked(topics []string) {
 	}
 }
 
-// mayMatch reports whether a known pattern of p may match one of the topics or prefixes.
 func (p *peer) mayMatch(topics []string) bool {
 	for s := range p.selectors {
 		if slices.ContainsFunc(topics, func(topic string) bool { return pattern.Overlaps(s.pattern, topic) }) {
@@ -301,7 +300,6 @@ func (x *publisher) renewSearchLocked() {
 	}
 }
 
-// searchSubscribers queries the directory whenever there are unconfirmed topics. It runs until the Topics is closed.
 func (x *publisher) searchSubscribers() {
 	for {
 		select {

@@ -51,7 +51,6 @@ func summarizePatterns(patterns map[string]uint64) {
 	pattern.Summarize(patterns, wiring.MaxDeclaredPatterns, wiring.MaxDeclaredBytes)
 }
 
-// searchPublishers queries the directory until every request has received a complete response.
 func (x *interest) searchPublishers() {
 	s := &x.search
 	timeouts, retry := newSearchTimeouts(), newBackoff()
