@@ -91,8 +91,6 @@ func (n *Node) checkGossip(size int) error {
 	return nil
 }
 
-// gossipOverControl sends a user message over control connections: to this node's homes if it is a leaf, and to its
-// leaves if it is a home.
 func (n *Node) gossipOverControl(msg []byte, relay bool) {
 	// A message that a leaf relays came from its homes, so it is not sent back to them.
 	if !relay {
@@ -274,7 +272,6 @@ func (g *gossip) rate(members int) float64 {
 	return float64(targets) / g.config.GossipInterval.Seconds() / float64(transmissions)
 }
 
-// perPacket returns how many payloads of size bytes fit in one packet.
 func (g *gossip) perPacket(size int) int {
 	return max(1, g.packet/(size+wire.MsgHeader+messageHeader))
 }
@@ -327,7 +324,6 @@ func (g *gossip) enqueue(payload []byte, relay, transmit bool, now time.Time) (d
 	return full, nil
 }
 
-// next returns the user messages for one packet of limit bytes, allowing overhead bytes per message.
 func (g *gossip) next(overhead, limit int) [][]byte { return g.queue.GetBroadcasts(overhead, limit) }
 
 func (g *gossip) queued() int { return g.queue.NumQueued() }

@@ -61,7 +61,6 @@ func (d *delegate) NotifyJoin(peer *memberlist.Node) {
 	}
 }
 
-// NotifyUpdate applies the admitted record of an instance whose metadata has changed.
 func (d *delegate) NotifyUpdate(peer *memberlist.Node) {
 	n := d.n
 	if peer.Name == n.key {
@@ -113,7 +112,6 @@ func (d *delegate) MergeRemoteState(b []byte, _ bool) {
 	d.n.joiner.mergeState(b)
 }
 
-// AckPayload and NotifyPingComplete exchange the member list digest in probe acks.
 func (d *delegate) AckPayload() []byte { return d.n.joiner.ackPayload() }
 func (d *delegate) NotifyPingComplete(peer *memberlist.Node, took time.Duration, payload []byte) {
 	d.n.joiner.handleAck(peer, took, payload)

@@ -36,7 +36,6 @@ type inbox struct {
 	merged   atomic.Bool              // set once any peer's state has been merged
 }
 
-// attach registers c as the consumer, and starts a goroutine that calls receive for each payload.
 func (in *inbox) attach(receive func(payload []byte), c *consumer) (detach func(), err error) {
 	n := in.node
 	ctx, stop := context.WithCancel(context.Background())
@@ -80,7 +79,6 @@ func (in *inbox) detach() {
 	}
 }
 
-// consumer holds the callbacks passed to AttachGossip, and the queue of received payloads.
 type consumer struct {
 	detach   func()
 	hasState bool
@@ -121,7 +119,6 @@ func (in *inbox) deliver(payload []byte, isDirect bool) {
 	c.queued.Notify()
 }
 
-// next dequeues the oldest message, waiting if necessary. It returns false once ctx is done.
 func (c *consumer) next(ctx context.Context) (inboxMessage, bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -143,7 +140,6 @@ func (in *inbox) queued() int {
 	return len(c.queue)
 }
 
-// state returns the consumer's part of a state exchange.
 func (in *inbox) state() (state []byte) {
 	n := in.node
 	c := cmp.Or(in.consumer.Load(), new(consumer))
@@ -194,7 +190,6 @@ func (in *inbox) mergeState(state []byte) {
 	}
 }
 
-// mergeFirst reports whether state is the first one received, and merges it if so.
 func (in *inbox) mergeFirst(state []byte) bool {
 	c := cmp.Or(in.consumer.Load(), new(consumer))
 	c.calling.Lock()

@@ -52,14 +52,12 @@ func (t *timing) exchangeInterval() time.Duration {
 	return time.Duration(1+doublings) * t.node.settings.profile.memberlist.PushPullInterval
 }
 
-// fanout returns the number of members that receive gossip in each round.
 func (t *timing) fanout() int {
 	t.node.mu.RLock()
 	defer t.node.mu.RUnlock()
 	return t.config.GossipNodes
 }
 
-// isOverloaded reports whether this process is short of CPU; see watchLoad.
 func (t *timing) isOverloaded() bool { return t.overloaded.Load() }
 
 // scaled lengthens an interval for a large cluster, by a factor of 2 at 400 members and 3 at 900. Overload doubles
@@ -192,7 +190,7 @@ func (t *timing) roundTrip(key string) (RoundTrip, bool) {
 	return RoundTrip{Last: s.took[count-1], Median: sorted[count/2], Samples: count, Time: s.time}, true
 }
 
-// forgetExpiredLocked drops the samples of instances that are no longer in the table. Node.mu is held.
+// Node.mu is held.
 func (t *timing) forgetExpiredLocked() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
