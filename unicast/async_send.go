@@ -209,7 +209,6 @@ func (c *Call) advanceLocked(now time.Duration) *sp.RequestConn {
 	return c.carrier.Conn
 }
 
-// addressMemberLocked addresses a job to the member that its queue has chosen, and acquires the link to that member.
 func (c *Call) addressMemberLocked(now time.Duration) bool {
 	a := &c.job.Attempt
 	if c.job.Err() != nil || a.Legacy || c.hasExpired(now) {
@@ -272,7 +271,6 @@ func (c *Call) leaveCarrier() {
 	c.carrier = nil
 }
 
-// callListener adapts a Call to receive callbacks from the group queue, the slot queue and the connection.
 type callListener Call
 
 func (l *callListener) Ready()  { l.m.asyncCalls.wake((*Call)(l)) }
@@ -307,7 +305,7 @@ func (l *callListener) Replied(frame []byte, b *flush.Batch) {
 	c.complete(reply.Body, member, nil, b)
 }
 
-// complete updates the counters and invokes the Completion. The call must already be removed from asyncCalls.
+// The call must already be removed from asyncCalls.
 func (c *Call) complete(reply []byte, member string, failure *Error, b *flush.Batch) {
 	m, then, to := c.m, c.then, c.env.To
 	if c.queue != nil {
@@ -325,7 +323,6 @@ func (c *Call) complete(reply []byte, member string, failure *Error, b *flush.Ba
 // run concurrently with the call's completion, but not with a Start that reuses c.
 func (c *Call) Cancel() {
 	if c.m == nil {
-		// The Call was never started.
 		return
 	}
 	c.m.asyncCalls.mu.Lock()
@@ -403,7 +400,6 @@ func (c *Call) handOverLocked(frame []byte) {
 	})
 }
 
-// resume finishes c on the slow path of Send or Request, starting from the stage that c has reached.
 func (c *Call) resume(ctx context.Context, frame []byte) (reply []byte, member string, failure *Error) {
 	m, env := c.m, c.env
 	state := m.newCallState(ctx)
@@ -445,7 +441,6 @@ func (c *Call) attempt(state *callState, env *codec.Envelope, frame []byte) ([]b
 		return nil, notDelivered(c.link.Endpoint.URL, err), final
 	}
 	if l == nil {
-		// The message was never queued.
 		return m.exchangeOn(state, c.link, env)
 	}
 	defer c.leaveCarrier()
@@ -457,7 +452,6 @@ func (c *Call) attempt(state *callState, env *codec.Envelope, frame []byte) ([]b
 	return m.decodeReply(state, l, env, frame)
 }
 
-// resumeJob finishes a call to a group on the slow path.
 func (c *Call) resumeJob(state *callState, env *codec.Envelope, frame []byte) ([]byte, *Error) {
 	g, spec := &c.m.groups, &Job{Group: c.group}
 	if err := c.queue.Refusal(&c.job); err != nil {

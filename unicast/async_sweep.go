@@ -19,14 +19,14 @@ type asyncCalls struct {
 
 	// mu also guards the calls. It is acquired before the locks of group queues, slot queues and connections.
 	mu      sync.Mutex
-	first   *Call // head of the list of active calls
+	first   *Call
 	count   uint64
 	encoder peer.Encoder
 	alarm   *time.Timer   // triggers sweep; nil until the run goroutine is started
 	due     time.Duration // when alarm fires, relative to Messenger.started; 0 if it is not set
 
-	handedOver uint64         // total number of calls moved to the slow path; guarded by mu
-	slowCalls  sync.WaitGroup // goroutines of calls on the slow path
+	handedOver uint64 // total number of calls moved to the slow path; guarded by mu
+	slowCalls  sync.WaitGroup
 
 	readyMu sync.Mutex // acquired after all other locks
 	ready   []*Call    // calls whose wait has finished
@@ -85,7 +85,6 @@ func (u *asyncCalls) wake(c *Call) {
 	u.ready = append(u.ready, c)
 	first := len(u.ready) == 1
 	u.readyMu.Unlock()
-	// If the list was not empty, run has already been signaled.
 	if first {
 		u.signal()
 	}
@@ -98,7 +97,6 @@ func (u *asyncCalls) signal() {
 	}
 }
 
-// run advances and sweeps calls until the Messenger is closed and all calls have completed.
 func (u *asyncCalls) run() {
 	defer u.slowCalls.Wait()
 	u.mu.Lock()
@@ -128,7 +126,7 @@ func (u *asyncCalls) isEmpty() bool {
 	return u.first == nil
 }
 
-// advanceReady advances the calls in u.ready. It swaps that slice with spare, and returns the old one for reuse.
+// advanceReady swaps u.ready with spare, and returns the old slice for reuse.
 func (u *asyncCalls) advanceReady(spare []*Call, b *flush.Batch) []*Call {
 	u.readyMu.Lock()
 	ready := u.ready
