@@ -97,7 +97,6 @@ func (s *Subscription) Drain(ctx context.Context) error {
 	return abortSubscriptions(context.Cause(ctx), cancelGrace, s)
 }
 
-// awaitClosed waits for subs to close. It returns false if ctx is done first.
 func awaitClosed(ctx context.Context, subs ...*Subscription) bool {
 	for _, s := range subs {
 		select {
@@ -172,15 +171,12 @@ func (x *unhandledCount) advance(dropped int, next *run) {
 	x.isUpperBound = x.current > 1
 }
 
-// noteProgress records how many messages of the current batch remain, including the one whose handler is starting.
 func (s *Subscription) noteProgress(remaining int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.unhandled.current, s.unhandled.isUpperBound = remaining, false
 }
 
-// countUnhandled returns how many messages s lost because a drain aborted it, and whether that number is only an
-// upper bound.
 func (s *Subscription) countUnhandled() (messages int, isUpperBound bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -203,7 +199,7 @@ type DrainError struct {
 	Err      error  // the context's cause
 
 	subscriptions, messages int
-	isUpperBound            bool // messages may be an overestimate
+	isUpperBound            bool
 }
 
 func (e *DrainError) Error() string {

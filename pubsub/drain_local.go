@@ -24,7 +24,6 @@ type localDrain struct {
 	consumed      map[*Subscription]uint64 // the value of each subscription's pushed counter at its last awaitConsumer call
 }
 
-// settle waits until the node is idle. It gives up after maxRounds, or when ctx is done.
 func (x *localDrain) settle(ctx context.Context) {
 	if x.round(ctx) {
 		return
@@ -49,7 +48,6 @@ func (x *localDrain) round(ctx context.Context) (isIdle bool) {
 	return x.othersAreIdle() && x.pub.countPublished() == published
 }
 
-// awaitQueued waits until the subscriptions have handled the messages that are currently queued.
 func (x *localDrain) awaitQueued(ctx context.Context) {
 	queued := make([]uint64, len(x.subs))
 	for i, s := range x.subs {

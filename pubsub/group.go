@@ -300,7 +300,6 @@ func (x *publisher) queueNoticeLocked(q *groupQueue) {
 	x.placeLocked(j)
 }
 
-// updateGroupsLocked reassigns waiting jobs after the routes have changed, and deletes idle group queues.
 func (x *publisher) updateGroupsLocked() {
 	for name, q := range x.groups {
 		if q.unfinished.Len() > 0 && x.needsReassignLocked(q) {

@@ -60,8 +60,8 @@ func (r *route) group(name string) *groupRoute {
 // A backlogKey identifies a backlog within a group. The zero value is the backlog of jobs that have no subscriber.
 type backlogKey struct {
 	class   uint64 // groupRoute.class, adjusted for the members that cannot receive the job
-	large   bool   // see largeJob
-	awaited bool   // Publish is waiting for these jobs; a separate backlog keeps them from queuing behind other jobs
+	large   bool
+	awaited bool // Publish is waiting for these jobs; a separate backlog keeps them from queuing behind other jobs
 }
 
 func isLarge(h *codec.TopicHead, size int) bool { return codec.TopicCallSize+h.Size()+size > largeJob }
@@ -83,8 +83,6 @@ func (g *groupRoute) eligibleMembers(size int, excluded []string) (class uint64,
 	return class, members
 }
 
-// backlogFor returns the key of j's backlog and the members that can receive j. It returns an error if there are
-// none.
 func (g *groupRoute) backlogFor(j *groupJob) (key backlogKey, members []*peer, err error) {
 	key = backlogKey{large: j.large, awaited: j.done != nil}
 	key.class, members = g.eligibleMembers(j.size, j.excluded)
@@ -106,7 +104,7 @@ func (g *groupRoute) backlogFor(j *groupJob) (key backlogKey, members []*peer, e
 // a slot is free.
 type groupBacklog struct {
 	key     backlogKey
-	members []string      // members that can receive the jobs
+	members []string
 	waiting list.List     // *groupJob values, ordered by number
 	bytes   int           // total size of the waiting jobs' calls
 	feed    *unicast.Feed // nil if the jobs have no subscriber
@@ -150,7 +148,6 @@ func (x *publisher) placeLocked(j *groupJob) {
 // awaitSubscriberLocked keeps a job for Config.GroupWait after the last member for its topic has left.
 func (x *publisher) awaitSubscriberLocked(j *groupJob) {
 	if j.done != nil || j.notice || x.isOverdueLocked(j) {
-		// Fail immediately if Publish is waiting, the job carries only a drop count, or Config.GroupWait has passed.
 		x.abandonLocked(j, ErrNoSubscribers)
 		return
 	}
@@ -178,7 +175,6 @@ func (q *groupQueue) stopExpiry() {
 
 func (x *publisher) enqueueLocked(j *groupJob, key backlogKey, members []*peer) {
 	if j.backlog == nil || j.backlog.key != key {
-		// The job is new, or its eligible members have changed.
 		x.leaveBacklogLocked(j)
 		j.backlog = x.backlogLocked(j, key, members)
 		j.backlog.jobs++
@@ -278,7 +274,6 @@ func (x *publisher) leaveBacklogLocked(j *groupJob) {
 	if b.feed != nil {
 		b.feed.Close()
 	} else {
-		// The last job without a subscriber is gone, so its timer is no longer needed.
 		j.queue.stopExpiry()
 	}
 }
@@ -315,8 +310,6 @@ func (x *publisher) needsReassignLocked(q *groupQueue) bool {
 	return false
 }
 
-// reassignJobsLocked moves each waiting job of q to the backlog that matches the current routes, and drops the jobs
-// that cannot be delivered.
 func (x *publisher) reassignJobsLocked(q *groupQueue) {
 	q.stopExpiry()
 	for e := q.unfinished.Front(); e != nil; {
@@ -328,7 +321,6 @@ func (x *publisher) reassignJobsLocked(q *groupQueue) {
 	}
 }
 
-// fullest returns the size in bytes of the largest backlog of q.
 func (q *groupQueue) fullest() (bytes int) {
 	for _, b := range q.backlogs {
 		bytes = max(bytes, b.memory.Held())
