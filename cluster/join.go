@@ -343,7 +343,6 @@ func (j *joiner) join(ctx context.Context, seeds []seed) (joined int, err error)
 	return joined, nil
 }
 
-// afterJoin reconciles the saved members with the result of a join attempt.
 func (j *joiner) afterJoin() {
 	j.listExpectedAsFailed()
 	j.savePeers()

@@ -31,7 +31,6 @@ func (j *joiner) joinAtMember(ctx context.Context, addr netip.AddrPort, dialsBac
 	return j.joinChecked(ctx, addr, dialsBack)
 }
 
-// joinChecked asks the seed to dial back, and then joins as a member or a leaf depending on the result.
 func (j *joiner) joinChecked(ctx context.Context, seed netip.AddrPort, dialsBack bool) error {
 	n := j.node
 	report, err := n.reachability.examine(ctx, seed)
@@ -78,7 +77,6 @@ func (j *joiner) joinOnOwnHost(ctx context.Context, seed netip.AddrPort, dialsBa
 	return j.joinChecked(ctx, seed, dialsBack)
 }
 
-// isAnnounced reports whether a live member has addr in its record.
 func (j *joiner) isAnnounced(addr netip.AddrPort) bool {
 	return slices.ContainsFunc(j.node.livePeers(), func(r *roster.Record) bool { return slices.Contains(r.Addrs(), addr) })
 }
