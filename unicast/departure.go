@@ -57,7 +57,6 @@ func (m *Messenger) hasWithdrawn(node string, instance uint64) bool {
 	return wasListed
 }
 
-// instanceOf returns the instance that an error of Directory.Lookup refers to, or 0.
 func instanceOf(err error) uint64 {
 	if about := wiring.NodeInstance(nil); errors.As(err, &about) {
 		return about.NodeInstance()

@@ -39,7 +39,6 @@ func resolveDeps(dir Directory) deps {
 	return d
 }
 
-// Check that this package's handlers implement their optional interfaces.
 var (
 	_ Limiter       = (*limited)(nil)
 	_ wrapper       = (*limited)(nil)

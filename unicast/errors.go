@@ -223,7 +223,6 @@ func errorText(err error) string {
 		detail = " detail=" + base64.RawURLEncoding.EncodeToString(f.Detail)
 	}
 	trailer := note + failureMark + url.QueryEscape(code)
-	// Encode the text separately only if the receiver cannot extract it from the message.
 	if message+note != code+": "+text {
 		trailer += " text=" + base64.RawURLEncoding.EncodeToString([]byte(text))
 	}

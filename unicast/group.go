@@ -79,7 +79,6 @@ func (m *Messenger) Watch(ctx context.Context, group string) iter.Seq[Group] {
 			if ctx.Err() != nil || m.ctx.Err() != nil || errors.Is(err, net.ErrClosed) {
 				return
 			}
-			// Skip cluster changes that do not affect this group.
 			if (first || !present.sameMembers(last)) && !yield(present) {
 				return
 			}
@@ -248,7 +247,6 @@ func (g *groups) list(group string, names []string) (members []jobs.Member, err 
 	for _, name := range names {
 		var ep codec.Endpoint
 		ep, err = g.m.dir.Lookup(name, ServiceRep)
-		// Skip members without an endpoint. The error is reported only if no member remains.
 		if err == nil {
 			members = append(members, jobs.Member{Name: name, Instance: ep.Instance})
 		}
@@ -301,7 +299,6 @@ func (g *groups) takeSnapshot(group string) Group {
 	return newGroup(group, members, overdue, err)
 }
 
-// groupCache holds the snapshots taken since the last cluster change.
 type groupCache struct {
 	enabled bool // set if GroupsChanged also signals changes in the results of Lookup
 

@@ -169,7 +169,6 @@ func (c *Claim) Send(ctx context.Context, topic string, body []byte, handlerTime
 // again.
 func (c *Claim) Final() bool { return c.final }
 
-// send implements Send after callAnyTopic has validated the call.
 func (c *Claim) send(call *callState, env *codec.Envelope) ([]byte, *Error) {
 	if call.limit != nil { // Send's context has no deadline
 		call.limit.Until = call.limit.Until.Add(noDeadline)
