@@ -41,7 +41,6 @@ func (n *Node) finishJoin(ctx context.Context, err *error) {
 	}
 }
 
-// membersToMeet returns the members that a join waits for. It returns none in a large cluster.
 func (n *Node) membersToMeet() []*roster.Record {
 	if n.view.gossiping() > largeCluster+1 {
 		return nil

@@ -238,8 +238,6 @@ func (j *joiner) attempt(ctx context.Context, addrs ...netip.AddrPort) []error {
 	return j.inBackground(ctx, len(addrs), func(ctx context.Context, i int) error { return j.joinAt(ctx, addrs[i]) })
 }
 
-// inBackground runs count join attempts with the background timeout, updates the rejoin statistics, and returns the
-// results.
 func (j *joiner) inBackground(ctx context.Context, count int, join func(context.Context, int) error) []error {
 	n := j.node
 	limit := n.timing.scaled(n.settings.profile.retryDial)
@@ -270,7 +268,7 @@ func (j *joiner) census() census {
 	return j.censusLocked()
 }
 
-// censusLocked is like census. Node.mu is held.
+// Node.mu is held.
 func (j *joiner) censusLocked() census {
 	n := j.node
 	c := census{alive: make(map[netip.AddrPort]bool)}
@@ -292,7 +290,6 @@ func (j *joiner) censusLocked() census {
 	return c
 }
 
-// departedAddresses returns a target for each address of a failed, left or saved member, together with a census.
 func (j *joiner) departedAddresses() (map[netip.AddrPort]redial.Target, census) {
 	n := j.node
 	n.mu.RLock()
@@ -404,7 +401,6 @@ func (j *joiner) updateSeedStatus(e seeds.Entry, c census, departed map[netip.Ad
 	}
 }
 
-// chooseRevocationSources picks a few missing seeds and failed members to ask for revocations.
 func chooseRevocationSources(entries []seeds.Entry, targets map[netip.AddrPort]redial.Target) []netip.AddrPort {
 	const mostSeeds, mostFailed = 4, 8
 	var missingSeeds, failed []netip.AddrPort

@@ -46,7 +46,6 @@ func (j *joiner) seedStatus() (status []SeedStatus) {
 	return status
 }
 
-// addressError wraps a parse error for addr in an *AddressError, redacting secrets. It returns nil if reason is nil.
 func addressError(addr string, reason error) error {
 	if reason == nil {
 		return nil
@@ -57,7 +56,6 @@ func addressError(addr string, reason error) error {
 	return &AddressError{Addr: redact.LongWords(addr), Reason: reason.Error()}
 }
 
-// parseSeeds parses seeds and drops duplicates. It rejects "exec:" seeds unless c.SeedCommand is set.
 func (c *Config) parseSeeds(texts []string) (parsed []seed, err error) {
 	if len(texts) > seeds.MaxSeeds {
 		return nil, fmt.Errorf("too many seeds: %d, the limit is %d", len(texts), seeds.MaxSeeds)

@@ -92,7 +92,7 @@ func (a *audience) add(c *client, s wire.Selector) error {
 	return nil
 }
 
-// clientDroppedLocked implements controlProtocol. Node.mu is held.
+// Node.mu is held.
 func (a *audience) clientDroppedLocked(c *client) {
 	for s := range c.selectors {
 		a.dropLocked(c, s)
@@ -106,7 +106,7 @@ func (a *audience) admitLocked(c *client) {
 	}
 }
 
-// addLocked registers a selector for c. Node.mu is held.
+// Node.mu is held.
 func (a *audience) addLocked(c *client, s wire.Selector) {
 	if c.selectors == nil {
 		c.selectors = make(map[wire.Selector]struct{})
@@ -115,7 +115,7 @@ func (a *audience) addLocked(c *client, s wire.Selector) {
 	c.selectors[s] = struct{}{}
 }
 
-// dropLocked removes one of c's selectors. Node.mu is held.
+// Node.mu is held.
 func (a *audience) dropLocked(c *client, s wire.Selector) {
 	delete(c.selectors, s)
 	removeFrom(a.clients, s, c)
@@ -124,7 +124,7 @@ func (a *audience) dropLocked(c *client, s wire.Selector) {
 	}
 }
 
-// searchLocked returns the names that match s. Node.mu is held.
+// Node.mu is held.
 func (a *audience) searchLocked(s wire.Selector) map[string]struct{} {
 	if names := a.matching[s]; names != nil {
 		return names
