@@ -64,13 +64,11 @@ type interest struct {
 	progress    await.Notifier // signaled when a watcher or a search makes progress
 }
 
-// A removal records the revision in which the last subscription to a selector was removed.
 type removal struct {
 	selector
 	revision uint64
 }
 
-// A lease allows an observer to use a revision until a given time.
 type lease struct {
 	revision uint64
 	until    time.Time
@@ -102,7 +100,6 @@ func (x *interest) size() (selectors, bytes int) {
 	return len(x.selectors), x.bytes
 }
 
-// checkQuota returns an error if adding selectors would exceed a quota.
 func (x *interest) checkQuota(selectors ...selector) error {
 	x.mu.Lock()
 	defer x.mu.Unlock()
@@ -171,7 +168,6 @@ func (x *interest) beginRevisionLocked(changed ...selector) {
 	x.requestSearchLocked(x.revision, changed...)
 }
 
-// serveFetch registers a publisher or grants an observer a lease, and returns the interest.
 func (x *interest) serveFetch(from instance, c codec.TopicCall) ([]byte, error) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
@@ -221,7 +217,6 @@ func (x *interest) serveFetch(from instance, c codec.TopicCall) ([]byte, error) 
 // the changes are no longer known, or would exceed the quotas of a reply. x.mu is held.
 func (x *interest) changesSinceLocked(revision uint64) (since uint64, changes []codec.TopicSelector) {
 	if revision == 0 || revision < x.horizon || revision > x.revision {
-		// The publisher has no revision, or one that is too old or unknown.
 		return 0, x.addedSinceLocked(0)
 	}
 	for _, r := range x.removals {

@@ -202,7 +202,6 @@ func (x *publisher) serveNotify(ctx context.Context, from instance, revision uin
 	return unicast.ErrBusy
 }
 
-// fetch runs until the interest of p is up to date, or p is not alive.
 func (x *publisher) fetch(p *peer) {
 	retry := newBackoff()
 	failures := 0
@@ -305,7 +304,6 @@ func (x *publisher) fetchCallLocked(p *peer) (c codec.TopicCall, lease time.Dura
 	return c, lease
 }
 
-// requestInterest sends a fetch request. It returns an empty interest if the peer does not run pub/sub.
 func (x *publisher) requestInterest(p *peer, c codec.TopicCall) (codec.TopicInterest, error) {
 	reply, err := x.call(p.ctx, p.instance, c)
 	if errors.Is(err, unicast.ErrNoListener) {
@@ -346,7 +344,6 @@ func (x *publisher) installLocked(p *peer, in codec.TopicInterest) error {
 		x.relied = slices.DeleteFunc(x.relied, func(w *peer) bool { return w == p })
 	}
 
-	// Now that the interest is known, send the matching buffered messages.
 	x.releaseHeldLocked(p)
 	if had == 0 {
 		x.queueGapsLocked(p)

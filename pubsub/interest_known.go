@@ -82,7 +82,6 @@ func (x *interest) unconfirmedBy(revision uint64) (names []string, progress <-ch
 	return names, x.progress.Next()
 }
 
-// watchKind selects the changes that a publisher is notified of.
 type watchKind bool
 
 const (
@@ -179,7 +178,6 @@ func (x *interest) hasExited(c contact) bool {
 	return ok && c.listed
 }
 
-// awaitLapsed watches for membership changes until x.lapsed is empty.
 func (x *interest) awaitLapsed() {
 	for await.Sleep(x.notifying, 10*minGap) {
 		changed := x.node.GroupsChanged()

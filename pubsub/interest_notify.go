@@ -9,8 +9,6 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// This file notifies publishers of changes to this node's subscriptions, and paces those notifications.
-
 const (
 	// Changes during the gap between two notifications are batched. The gap grows with the number of publishers, so that
 	// a node sends fewer than 2,000 notifications per second.
@@ -123,7 +121,6 @@ func (x *interest) gapLocked() time.Duration {
 	return minGap + time.Duration(max(len(x.watchers), len(x.unconfirmed)))*gapPerPublisher
 }
 
-// notify notifies w repeatedly until w has confirmed the revision that it needs, or is retired.
 func (x *interest) notify(w *watcher) {
 	retry := newBackoff()
 	for {

@@ -262,7 +262,6 @@ func (x *interest) learnPublishers(ctx context.Context, member instance) (isReli
 	return !answer.Publishers.Cut && !answer.Publishers.Unsteady, nil
 }
 
-// serveIntroduce records a new subscriber for future publishers, and replies with the current publishers.
 func (x *interest) serveIntroduce(ctx context.Context, from instance, isDeclared bool) ([]byte, error) {
 	var declared wiring.TopicResult
 	if !isDeclared {
