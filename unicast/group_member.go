@@ -69,7 +69,6 @@ func (g *groups) servingFor(from, topic string) context.Context {
 
 func notAMember(group string) string { return "it is not a member of " + group }
 
-// remainingCapacity returns the value of codec.Reply.Room for the reply to env.
 func (g *groups) remainingCapacity(env *codec.Envelope) uint16 {
 	j := &env.Extras.Job
 	if j.Group == "" || env.Topic == protocol.TopicLine {
@@ -79,7 +78,6 @@ func (g *groups) remainingCapacity(env *codec.Envelope) uint16 {
 	return uint16(1 + g.slotsFor(j, env.Topic).Capacity(j.RTT))
 }
 
-// handle runs the handler for a group's message if a slot is free, and rejects the message otherwise.
 func (g *groups) handle(e *execution, env *codec.Envelope, in *sp.Inbound) (s codec.Status, text string, body []byte) {
 	m, j := g.m, &env.Extras.Job
 	count := g.countersOf(j)
@@ -144,7 +142,6 @@ func (g *groups) takeSlot(e *execution, slots *jobs.Slots, env *codec.Envelope, 
 		detach(in)
 	}
 	if a.Granted == nil {
-		// A slot was free, so the job need not wait.
 		return codec.StatusOK, ""
 	}
 	return g.awaitSlot(e, slots, a, env)
@@ -173,7 +170,6 @@ func (g *groups) awaitSlot(e *execution, slots *jobs.Slots, a jobs.Admission, en
 		select {
 		case <-a.Granted:
 			if s != codec.StatusOK {
-				// The job was granted a slot but may no longer start, so release the slot.
 				slots.Finish(0)
 			} else if env.Extras.TTL > 0 {
 				env.Extras.TTL = max(env.Extras.TTL-time.Since(arrived), 1)
@@ -211,7 +207,6 @@ func waitLimit(env *codec.Envelope, a jobs.Admission, left time.Duration) time.D
 	return min(limit, jobs.PrefetchTimeout(rtt))
 }
 
-// mayStillBegin returns StatusOK if a waiting job may still start, and otherwise the reason to reject it.
 func (g *groups) mayStillBegin(e *execution, env *codec.Envelope, arrived time.Time) (codec.Status, string) {
 	switch j := &env.Extras.Job; {
 	case g.servingFor(env.From, env.Topic).Err() != nil:

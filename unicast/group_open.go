@@ -72,7 +72,6 @@ func (g *groups) openStream(ctx context.Context, group, topic string) (s *Stream
 			// failover.
 			r := g.pingMember(c, &codec.Envelope{Kind: codec.KindPing, From: m.name, To: w.Name}, awaitDial)
 			if r.failure != nil {
-				// Regardless of the ping's outcome, no stream was opened.
 				failure = notDelivered(r.failure.URL, r.failure.Err)
 			} else {
 				s, failure = m.streams.open(c.ctx, w.Name, topic, 0)
@@ -83,7 +82,6 @@ func (g *groups) openStream(ctx context.Context, group, topic string) (s *Stream
 			}
 			failure.Node = w.Name
 			if failure.Outcome != NotDelivered || ctx.Err() != nil || errors.Is(failure, ErrClosed) {
-				// The member may have started its handler, the caller gave up, or the Messenger is closed.
 				return nil, failure
 			}
 			hopeless = hopeless && !r.unreachable && !errors.Is(failure, ErrBusy)

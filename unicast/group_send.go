@@ -90,7 +90,6 @@ func (r *memberCall) result(a *jobs.Attempt) jobs.Result {
 	return result
 }
 
-// replyInfo holds the details of a reply that the sender of a job needs in addition to the result.
 type replyInfo struct {
 	room           uint16
 	unknownVersion bool // the peer does not support the envelope's version, and could not even read its ID
@@ -105,7 +104,6 @@ func (g *groups) call(c *callState, env codec.Envelope) (reply []byte, failure *
 	case env.Kind == codec.KindPing:
 		failure = g.ping(c, &env)
 	case c.options.claim != nil:
-		// A Feed has chosen the member already.
 		reply, failure = c.options.claim.send(c, &env)
 	default:
 		reply, failure = g.dispatch(c, &env)
@@ -118,7 +116,6 @@ func (g *groups) call(c *callState, env codec.Envelope) (reply []byte, failure *
 func (g *groups) report(c *callState, group string, env *codec.Envelope, reply []byte, failure *Error) ([]byte, *Error) {
 	if failure != nil {
 		failure.Group = group
-		// Report the member only if it may have handled the message.
 		if failure.Outcome != NotDelivered {
 			c.options.reportNode(failure.Node)
 		}
@@ -141,7 +138,6 @@ func (g *groups) dispatch(c *callState, env *codec.Envelope) ([]byte, *Error) {
 	key := jobs.Key{Group: env.To, Topic: env.Topic, Kind: env.Kind, Large: len(env.Body) > jobs.LargeJob}
 	spec := o.job
 	if spec == nil {
-		// This is an application message, not a Job from Dispatch.
 		spec = &Job{Group: env.To}
 	} else {
 		key = spec.key()
@@ -200,7 +196,6 @@ func (g *groups) tryMembers(c *callState, env *codec.Envelope, spec *Job, q *job
 			// The job has waited too long, and would also start too late on another member.
 			return nil, afterUnknown(unknown, failure)
 		case failure.Outcome == Unknown:
-			// Fail over only if the job is Idempotent and its member is unreachable.
 			if loss != resendOnce || !r.unreachable || c.ctx.Err() != nil {
 				return nil, failure
 			}
@@ -212,8 +207,7 @@ func (g *groups) tryMembers(c *callState, env *codec.Envelope, spec *Job, q *job
 		case r.Legacy != a.Legacy:
 			j.Discount() // the member runs an older release, so resend the job as an ordinary message
 		case isFinal(failure, env.To):
-			// The member has no handler, forbids or cannot parse the job, or failed to authenticate. Another member
-			// may accept the job.
+			// Another member may accept the job.
 			j.Exclude(env.To, failure)
 		}
 		if spec.Rejected != nil && failure.Outcome == NotDelivered {
@@ -251,7 +245,6 @@ func (g *groups) waitFailure(group, topic string, err error) *Error {
 	return notDelivered("", err)
 }
 
-// isFinal reports whether a member would reject the same message again.
 func isFinal(failure *Error, member string) bool {
 	return errors.Is(failure, ErrNoListener) || errors.Is(failure, ErrForbidden) ||
 		errors.Is(failure, ErrNotUnderstood) || isAuthFailure(failure, member)
@@ -305,14 +298,12 @@ func (g *groups) send(c *callState, env *codec.Envelope, r *memberCall) {
 	g.followUp(c, env, r, g.sendOnce(c, env, r))
 }
 
-// followUp resends a job whose connection broke, if r.resend allows it. If the caller canceled the job, followUp
-// notifies the member.
 func (g *groups) followUp(c *callState, env *codec.Envelope, r *memberCall, class retryClass) {
 	if class == lost && env.Kind != codec.KindPing && r.resend != resendNever {
 		g.resend(c, env, r)
 	}
 	if r.failure != nil && r.failure.Outcome == Unknown && errors.Is(c.ctx.Err(), context.Canceled) {
-		// The caller has canceled, but the handler may still be running.
+		// The handler may still be running.
 		g.m.pool.Cancel(env.To, env.ID)
 	}
 }
@@ -322,7 +313,6 @@ func (g *groups) followUp(c *callState, env *codec.Envelope, r *memberCall, clas
 func (g *groups) resend(c *callState, env *codec.Envelope, r *memberCall) {
 	r.failure = g.m.awaitRetry(c, env, lost, r.failure)
 	if r.failure != nil {
-		// No retry is possible, for example because the deadline has passed.
 		return
 	}
 	if r.resend == resendUntilAnswered {
@@ -337,7 +327,6 @@ func (g *groups) resend(c *callState, env *codec.Envelope, r *memberCall) {
 	}
 }
 
-// sendOnce makes one request to a member, waiting at most connectWait for a connection.
 func (g *groups) sendOnce(c *callState, env *codec.Envelope, r *memberCall) retryClass {
 	l, failure := g.connect(c.ctx, env.To)
 	if failure != nil {
@@ -349,7 +338,6 @@ func (g *groups) sendOnce(c *callState, env *codec.Envelope, r *memberCall) retr
 	return g.exchangeOn(c, l, env, r)
 }
 
-// exchangeOn is like sendOnce, but uses the link l.
 func (g *groups) exchangeOn(c *callState, l *peer.Link, env *codec.Envelope, r *memberCall) (class retryClass) {
 	if r.RTT == 0 {
 		r.RTT = roundTripOf(l)

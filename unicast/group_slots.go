@@ -84,7 +84,6 @@ func (s *Slots) acquire(ctx context.Context, topic string) (release func(), err 
 	return release, nil
 }
 
-// limitError returns the ErrBusy error for a message that could not acquire a slot because of cause.
 func limitError(slots *jobs.Slots, cause error) error {
 	size, _ := slots.Load()
 	return fmt.Errorf("%w: the handler is at its limit of %s: %w", ErrBusy, display.Count(size, "slot"), cause)
@@ -97,7 +96,7 @@ func (s *Slots) unwrap() *jobs.Slots {
 	return &s.state
 }
 
-// heldSlot is the slot held by a job while its handler runs. It implements wiring.JobSlot.
+// heldSlot is the slot held by a job while its handler runs.
 type heldSlot struct {
 	slots          *jobs.Slots // nil if there is no limit
 	count          *groupCounters

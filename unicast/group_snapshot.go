@@ -106,7 +106,6 @@ func (g Group) Err() error {
 	return g.err
 }
 
-// sameMembers reports whether g and other have the same members, and therefore the same owner for each key.
 func (g Group) sameMembers(other Group) bool {
 	return slices.Equal(g.members, other.members) && slices.Equal(g.overdue, other.overdue) && (g.Err() == nil) == (other.Err() == nil)
 }

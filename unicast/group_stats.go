@@ -77,7 +77,6 @@ func (g *groups) countersOf(j *codec.Job) *groupCounters {
 func (st *GroupStats) addLimits(h Handler, group string, counted map[*Slots]bool) {
 	addSlots := func(s *Slots) (size int) {
 		if counted[s] {
-			// Several routes share these slots.
 			return 0
 		}
 		counted[s] = true

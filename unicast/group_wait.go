@@ -24,7 +24,6 @@ func (g groupHost) Members(group string, names []string) (listed jobs.Membership
 		listed.Changed = g.dir.GroupsChanged() // must precede the listing, or a concurrent change would be missed
 	}
 	listed.Members, listed.Err = g.list(group, names)
-	// Overdue nodes are irrelevant if the job has an explicit member list.
 	if len(names) == 0 {
 		listed.Overdue = g.m.deps.overdue.Overdue(group)
 	}
@@ -182,7 +181,6 @@ func (g *groups) awaitGrant(ctx context.Context, slots *jobs.Slots, t *jobs.Tick
 	}
 }
 
-// mayReserve reports whether the policy could allow the jobs for which a sender requests slots.
 func (g *groups) mayReserve(in *sp.Inbound, line *codec.Line, topic string) bool {
 	kinds := []string{line.Kind.String()}
 	if line.Reserved != "" {
