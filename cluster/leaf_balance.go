@@ -80,7 +80,6 @@ func (h *homes) delayRedialLocked(lost *homeConn) {
 	}
 }
 
-// RedialWindow implements wiring.FleetSizer.
 func (a nodeAPI) RedialWindow() (window time.Duration) {
 	a.n.mu.RLock()
 	defer a.n.mu.RUnlock()
@@ -90,7 +89,6 @@ func (a nodeAPI) RedialWindow() (window time.Duration) {
 	return window
 }
 
-// CheckUplink implements wiring.FleetSizer.
 func (a nodeAPI) CheckUplink() bool {
 	a.n.mu.RLock()
 	defer a.n.mu.RUnlock()

@@ -24,7 +24,6 @@ import (
 
 // This file connects a leaf to one home, with backoff between attempts, and serves that connection.
 
-// dialState tracks a leaf's attempts to connect to one member.
 type dialState struct {
 	member     *roster.Record // the member's most recently seen record
 	next       time.Time      // earliest time of the next attempt
@@ -136,7 +135,6 @@ func (h *homes) beginHandshake(a *homeAttempt) bool {
 	return true
 }
 
-// endAttempt records an attempt's result and schedules the next attempt, as described at attemptResult.
 func (h *homes) endAttempt(a *homeAttempt, err error) {
 	n := h.node
 	n.mu.Lock()
@@ -172,7 +170,7 @@ func (h *homes) endAttempt(a *homeAttempt, err error) {
 	}
 }
 
-// backOffLocked counts a failure, and sets the time of the next attempt. Node.mu is held.
+// Node.mu is held.
 func (h *homes) backOffLocked(t *dialState, isSpare bool) {
 	backoff := await.Backoff{Min: attemptGap, Max: maxAttemptGap}
 	if isSpare {
@@ -333,7 +331,6 @@ func (h *homes) detectMoveLocked(hc *homeConn) {
 	h.node.reachability.noteMoveLocked()
 }
 
-// runConn serves a control connection until it closes.
 func (h *homes) runConn(hc *homeConn) {
 	n := h.node
 	err := hc.conn.Run(control.Handler{
@@ -376,7 +373,7 @@ func (h *homes) runConn(hc *homeConn) {
 	}
 }
 
-// dropConnLocked closes and forgets a control connection. Node.mu is held.
+// Node.mu is held.
 func (h *homes) dropConnLocked(hc *homeConn) {
 	h.conns = slices.DeleteFunc(h.conns, func(other *homeConn) bool { return other == hc })
 	if hc.listed {
@@ -441,7 +438,7 @@ func (h *homes) sendRecord() {
 	h.updateHomeListLocked(keepLostHomes)
 }
 
-// sendRecordToLocked sends this leaf's record to a home, unless the home already has it. Node.mu is held.
+// Node.mu is held.
 func (h *homes) sendRecordToLocked(hc *homeConn) {
 	if raw := h.node.table.Get(h.node.key).Raw; !bytes.Equal(raw, hc.record) {
 		hc.record = raw

@@ -223,10 +223,8 @@ func (d *demand) await(ctx context.Context, target, service string) error {
 	}
 }
 
-// awaitAll waits until the table has every leaf.
 func (d *demand) awaitAll(ctx context.Context) error { return d.await(ctx, "", "") }
 
-// awaitName waits until the table has the named leaf, if it exists.
 func (d *demand) awaitName(ctx context.Context, name string) error { return d.await(ctx, name, "") }
 
 // homeConnectedLocked sends all selectors to a new home. Node.mu is held.
@@ -243,7 +241,7 @@ func (d *demand) homeConnectedLocked(hc *homeConn) {
 	d.pruneLocked() // this node may have been a member until now
 }
 
-// homeDroppedLocked implements controlProtocol. Node.mu is held.
+// Node.mu is held.
 func (d *demand) homeDroppedLocked(hc *homeConn) {
 	d.mu.Lock()
 	_, wasSelective := d.answers[hc]

@@ -139,7 +139,7 @@ func (d *demand) selectionLocked(hc *homeConn) []*roster.Record {
 	return slices.DeleteFunc(records, func(r *roster.Record) bool { return !d.isSelectedLocked(r.Name) })
 }
 
-// pruneLocked removes all leaves that no selector matches. Node.mu is held.
+// Node.mu is held.
 func (d *demand) pruneLocked() {
 	if !d.isSelectiveLocked() {
 		return
