@@ -94,7 +94,6 @@ type selector struct{ pattern, group string }
 
 func (s selector) size() int { return codec.TopicSelector{Pattern: s.pattern, Group: s.group}.Size() }
 
-// parseInterest decodes and validates the reply to a fetch.
 func parseInterest(b []byte) (codec.TopicInterest, error) {
 	in, err := codec.ParseTopicInterest(b)
 	if err != nil {

@@ -45,7 +45,6 @@ func (x *publisher) extendFlushesLocked(from uint64) {
 	}
 }
 
-// delaysFlushLocked reports whether a Flush must still wait for any message numbered up to last.
 func (x *publisher) delaysFlushLocked(last uint64) bool {
 	for _, p := range x.peers {
 		if p.delaysFlush(last) {
@@ -144,8 +143,6 @@ func (t tally) String() string {
 	return fmt.Sprintf("%d messages for %s", sum, abbreviateNames(slices.Collect(maps.Keys(t))))
 }
 
-// flushToSelf waits until the messages published so far have reached the queues of local subscriptions, or ctx is
-// done.
 func (x *publisher) flushToSelf(ctx context.Context) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
@@ -191,7 +188,6 @@ func (x *publisher) hasFailed(p *peer) bool {
 	return ok && m.Instance == p.id && m.Status == cluster.Failed
 }
 
-// lostInShutdown returns an error if any messages were dropped since beginShutdown.
 func (x *publisher) lostInShutdown() error {
 	x.mu.Lock()
 	defer x.mu.Unlock()

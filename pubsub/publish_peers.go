@@ -41,7 +41,7 @@ type publisher struct {
 	lastCheck time.Time       // last check of the member list, in wall-clock time so that a suspend is counted
 	peers     map[instance]*peer
 	peerIDs   instancesByName
-	down      map[*peer]struct{}   // peers whose presence is down
+	down      map[*peer]struct{}
 	index     pattern.Index[*peer] // peers by subscribed pattern
 	lacking   map[*peer]time.Time  // peers whose interest Publish waits for, and since when
 	routes    map[string]*route
@@ -128,7 +128,6 @@ func (x *publisher) awaitLocked(ctx context.Context, d time.Duration) {
 
 func (x *publisher) syncMembersLocked() {
 	if x.members == nil {
-		// This is the first Publish, so start tracking the members.
 		x.updateViewLocked()
 		if x.usesRendezvousLocked() {
 			x.addFailedSubscribersLocked()
@@ -210,7 +209,6 @@ func (x *publisher) reconcileLocked() {
 	x.routesChangedLocked()
 }
 
-// reconcileAllLocked checks every peer, and adds the members that should be peers.
 func (x *publisher) reconcileAllLocked(slept bool) {
 	x.lastFullCheck = time.Now()
 	before := len(x.peers)
@@ -247,7 +245,6 @@ func (x *publisher) updatePresenceLocked(p *peer, slept bool) {
 	case p.presence == left:
 		x.removeLocked(p)
 	case p.presence == down && was != down:
-		// The peer has just failed. Stop waiting for it, and drop its unsent messages.
 		x.down[p] = struct{}{}
 		delete(x.lacking, p)
 		x.giveUpLocked(p)
