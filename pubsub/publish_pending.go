@@ -56,12 +56,10 @@ type missedMessages struct {
 
 func (m *heldMessage) cost() int { return heldOverhead + m.head.Size() + len(m.body) }
 
-// holds reports whether any message numbered up to number is held.
 func (h *heldMessages) holds(number uint64) bool {
 	return len(h.messages) > 0 && h.messages[0].number <= number
 }
 
-// after returns the messages that are numbered above number.
 func (h *heldMessages) after(number uint64) []*heldMessage {
 	i, _ := slices.BinarySearchFunc(h.messages, number+1, func(m *heldMessage, number uint64) int { return cmp.Compare(m.number, number) })
 	return h.messages[i:]
@@ -117,7 +115,6 @@ func (h *heldMessages) take() []*heldMessage {
 	return messages
 }
 
-// holdForLocked buffers m until the patterns of p are known.
 func (x *publisher) holdForLocked(p *peer, m *heldMessage) {
 	m.isCounted = m.isCounted || p.maySubscribe()
 	if !p.held.add(m) && p.maySubscribe() {
@@ -134,8 +131,6 @@ func (x *publisher) dropHeldLocked(p *peer) {
 	}
 }
 
-// dropUnconfirmedLocked discards the messages that were buffered until the topic directory responds, and counts them as
-// missed.
 func (x *publisher) dropUnconfirmedLocked() {
 	held := &x.declared.held
 	for _, m := range held.take() {
@@ -269,7 +264,6 @@ func (x *publisher) releaseToGroupLocked(g *groupRoute, m *heldMessage) {
 	_ = x.queueJobLocked(g, newJob(&m.head, m.body), false) // a failure is recorded as a drop
 }
 
-// reportMissedLocked reports a topic's missed messages to the matching subscriptions and groups of p.
 func (x *publisher) reportMissedLocked(p *peer, topic string, m *missedMessages) {
 	if topic == "" {
 		// These messages were counted together because there were too many topics, so they cannot be matched against

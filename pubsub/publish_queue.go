@@ -54,7 +54,6 @@ type batch struct {
 	arrivals []*arrival // waiters for this batch and for the batches merged into it
 }
 
-// An arrival reports the outcome of a batch to the callers that wait for it.
 type arrival struct {
 	done chan struct{} // closed when the batch is acknowledged or dropped
 	err  error
@@ -114,7 +113,7 @@ func (x *publisher) joinRunLocked(p *peer, h *codec.TopicHead, body []byte) bool
 func (x *publisher) appendMessageLocked(p *peer, h *codec.TopicHead, body []byte, kept *keptMessage) *batch {
 	b := x.tailLocked(p, h.Size()+len(body))
 	if b.last != *h || h.Stamp != 0 {
-		// Start a new run. A retained message always needs its own, because the run's head holds its timestamp.
+		// A retained message always needs its own run, because the run's head holds its timestamp.
 		p.extend(b, h.Append(b.buf, 0))
 		b.last = *h
 		b.countAt = len(b.buf) - 4
@@ -199,7 +198,6 @@ func (x *publisher) batchCallLocked(p *peer, b *batch, previous uint64) codec.To
 	return c
 }
 
-// move copies b into a new buffer of at least size bytes, and returns the old buffer.
 func (q *sendQueue) move(b *batch, size int) *pooledBuffer {
 	old := b.pooledBuffer
 	b.pooledBuffer = getBuffer(size)

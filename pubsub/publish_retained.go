@@ -82,7 +82,6 @@ func (k *keptMessages) forget(p *peer) {
 	}
 }
 
-// scheduleReplay records that p has missed m and must receive it later. m may be nil.
 func (m *keptMessage) scheduleReplay(p *peer) {
 	if m == nil {
 		return
@@ -189,8 +188,6 @@ func (x *publisher) replayMissedLocked(p *peer) {
 	}
 }
 
-// queueStampLocked queues the timestamp of m for p if the policy allows it. If the queue is full, the timestamp is sent
-// later.
 func (x *publisher) queueStampLocked(p *peer, m *keptMessage, after uint64) {
 	switch {
 	case !x.mayReceive(p, "", m.head.Topic):

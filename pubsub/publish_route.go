@@ -47,7 +47,6 @@ func (x *publisher) knownRouteLocked(topic string) *route {
 	return x.latest
 }
 
-// versionOfLocked returns the version of the declaration that covers topic, declaring the topic if necessary.
 func (x *publisher) versionOfLocked(topic string) uint64 {
 	if r := x.knownRouteLocked(topic); r != nil {
 		return r.version
@@ -70,10 +69,8 @@ func (x *publisher) routeLocked(topic string) *route {
 	return r
 }
 
-// hasUnknownPatterns reports whether p may have subscriptions that this node has not fetched.
 func (p *peer) hasUnknownPatterns() bool { return p.have == 0 && p.offers || p.maybeStale }
 
-// candidatesLocked returns the peers that the route of topic may include.
 func (x *publisher) candidatesLocked(topic string) map[*peer]struct{} {
 	candidates := make(map[*peer]struct{})
 	for p := range x.index.Matching(topic) {
@@ -131,7 +128,6 @@ func (x *publisher) newRouteLocked(topic string) *route {
 	return r
 }
 
-// appendOnce appends v unless it is the last element.
 func appendOnce[T comparable](s []T, v T) []T {
 	if len(s) > 0 && s[len(s)-1] == v {
 		return s

@@ -19,9 +19,9 @@ type sender struct {
 	peer *peer
 
 	pipe     *unicast.Pipeline
-	inFlight int       // number of leading batches that are in flight on pipe
-	lastSent time.Time // time of the last send on pipe
-	resends  int       // number of leading batches that were already sent on a failed pipeline
+	inFlight int // number of leading batches that are in flight on pipe
+	lastSent time.Time
+	resends  int // number of leading batches that were already sent on a failed pipeline
 
 	wasNearby bool // a round trip below 250 µs has been measured
 }
@@ -136,7 +136,6 @@ func (s *sender) usePipeline() (answered bool, err error) {
 	}
 }
 
-// idle waits for an acknowledgment or a change to the queue. A nonzero delay limits the wait.
 func (s *sender) idle(delay time.Duration) {
 	var over <-chan time.Time
 	if delay > 0 {
@@ -209,7 +208,6 @@ func (s *sender) fillDelayLocked() time.Duration {
 	return max(s.roundTripToLocked(p)/16, time.Millisecond) - time.Since(s.lastSent)
 }
 
-// launchLocked marks the next batch as in flight and returns it.
 func (s *sender) launchLocked() outgoing {
 	p := s.peer
 	b := p.batches[s.inFlight]
