@@ -11,8 +11,6 @@ import (
 	"github.com/parley-mesh/parley/identity"
 )
 
-// This file opens a control connection to a home, for a leaf or for a watching member.
-
 var errAlreadyHome = errors.New("the node at that address is already a home of this leaf")
 
 // sayHello opens a control connection to a home, either as its leaf or as a watcher.

@@ -39,7 +39,6 @@ const (
 // stalledTargetBackoff spaces out the attempts to move leaves to a member that does not gain any.
 var stalledTargetBackoff = await.Backoff{Min: 5 * time.Second, Max: time.Hour}
 
-// balancer moves leaves from this home to less loaded members.
 type balancer struct {
 	idleProtocol
 	node    *Node
@@ -73,10 +72,10 @@ func isOutdatedWindow(announced, current time.Duration) bool {
 	return current > max(2*announced, minRedialWindow) || current < announced/2
 }
 
-// clientAdmittedLocked implements controlProtocol. Node.mu is held.
+// Node.mu is held.
 func (b *balancer) clientAdmittedLocked(*client) { b.noteChangeLocked() }
 
-// clientDroppedLocked implements controlProtocol. Node.mu is held.
+// Node.mu is held.
 func (b *balancer) clientDroppedLocked(*client) { b.noteChangeLocked() }
 
 // recordStoredLocked triggers rebalancing when a member that could be a home appears. Node.mu is held.

@@ -203,7 +203,7 @@ func (hs *homeServer) startFeed(c *client, follow *wire.Follow) {
 	})
 }
 
-// releaseLocked makes the withheld changes pending. Node.mu is held.
+// Node.mu is held.
 func (c *client) releaseLocked() {
 	for key, believed := range c.held {
 		c.pending[key] = believed
@@ -277,7 +277,6 @@ func (hs *homeServer) notifyWatchersLocked(key string) {
 	}
 }
 
-// appendEntries appends the next batch of pending entries for c to b.
 func (hs *homeServer) appendEntries(b []byte, c *client) []byte {
 	hs.node.mu.Lock()
 	defer hs.node.mu.Unlock()

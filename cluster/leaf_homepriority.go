@@ -55,7 +55,6 @@ func (hs *homeServer) findSpareLocked() *client {
 	return nil
 }
 
-// isOutranked reports whether another home ranks higher than this node for a leaf.
 func (hs *homeServer) isOutranked(leaf *client, home string) bool {
 	return hashOfName(home, leaf.record.Name) < hashOfName(hs.node.name, leaf.record.Name)
 }

@@ -84,13 +84,13 @@ func (h *homes) wake() { await.Signal(h.wakeup) }
 
 func (h *homes) roundTrip() time.Duration { return time.Duration(h.latestTrip.Load()) }
 
-// allLocked returns the connections to homes. Node.mu is held.
+// Node.mu is held.
 func (h *homes) allLocked() []*homeConn { return slices.Clone(h.conns) }
 
-// countLocked returns the number of connections to homes. Node.mu is held.
+// Node.mu is held.
 func (h *homes) countLocked() int { return len(h.conns) }
 
-// namesLocked returns the sorted names of the homes that this leaf is connected to. Node.mu is held.
+// Node.mu is held.
 func (h *homes) namesLocked() (names []string) {
 	for _, hc := range h.conns {
 		names = append(names, hc.name)
@@ -105,12 +105,12 @@ func (h *homes) isHome(name string) bool {
 	return h.isHomeLocked(name)
 }
 
-// isHomeLocked is like isHome. Node.mu is held.
+// Node.mu is held.
 func (h *homes) isHomeLocked(name string) bool {
 	return slices.ContainsFunc(h.conns, func(hc *homeConn) bool { return hc.name == name && !hc.conn.IsLate() })
 }
 
-// wasLastAliveLocked reports whether an instance was alive when the last home was lost. Node.mu is held.
+// Node.mu is held.
 func (h *homes) wasLastAliveLocked(key string) bool { return h.lastAlive[key] }
 
 // noteListedLocked is called after a home has sent its full member list. Node.mu is held.
@@ -154,7 +154,6 @@ func (h *homes) wanted() int {
 	return wantedHomes
 }
 
-// sortByHash puts records into an order that depends only on their names and on salt.
 func sortByHash(records []*roster.Record, salt string) {
 	hashes := make(map[*roster.Record]uint64, len(records))
 	for _, r := range records {
@@ -180,7 +179,6 @@ func (h *homes) maintain() {
 	}
 }
 
-// findHomes dials members until the leaf has enough homes.
 func (h *homes) findHomes() {
 	n := h.node
 	attempts, cancel := context.WithCancel(n.ctx)
@@ -271,7 +269,7 @@ func (h *homes) needsHomes() bool {
 	return late
 }
 
-// isGoodLocked reports whether a home is responsive, is not temporary, and has not left. Node.mu is held.
+// Node.mu is held.
 func (h *homes) isGoodLocked(hc *homeConn) bool {
 	home := h.node.table.Current(hc.name)
 	return !hc.temporary && !hc.conn.IsLate() && (home == nil || home.Status != roster.Left)
@@ -430,12 +428,12 @@ func (h *homes) phaseLocked() phase {
 	return phaseEager
 }
 
-// isOnlineLocked reports whether any home is responsive. n.mu is held.
+// Node.mu is held.
 func (h *homes) isOnlineLocked() bool {
 	return slices.ContainsFunc(h.conns, func(hc *homeConn) bool { return !hc.conn.IsLate() })
 }
 
-// isHomelessLocked reports whether this node is a leaf with no connection to a home. Node.mu is held.
+// Node.mu is held.
 func (h *homes) isHomelessLocked() bool {
 	return h.node.selfLocked().Leaf && len(h.conns) == 0
 }
@@ -456,7 +454,7 @@ func (h *homes) isFormerLeafLocked() bool {
 	return len(n.joiner.absent.peers) > 0 && n.table.CountListed(roster.Failed) == 0
 }
 
-// isAdmittedLocked reports whether a home has accepted this node since it became a leaf. Node.mu is held.
+// Node.mu is held.
 func (h *homes) isAdmittedLocked() bool { return h.admitted }
 
 // networkState is the state of a leaf's own network, as inferred from its connection attempts. The transitions are:
@@ -501,7 +499,6 @@ func (o *outage) noteOnline() {
 	}
 }
 
-// prefersFormer reports whether the network has just come back, so that only former homes are accepted.
 func (o *outage) prefersFormer() bool { return time.Now().Before(o.preferFormerUntil) }
 
 // isOthersRound reports whether other members are dialed before the former homes, which happens every third round.
