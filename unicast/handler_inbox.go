@@ -58,7 +58,6 @@ func (b *Inbox) Recv(ctx context.Context) (Message, error) {
 	defer b.mu.Unlock()
 	for b.changed.Await(&b.mu, ctx.Done(), nil, func() bool { return len(b.messages) > 0 || b.closed }) {
 		if len(b.messages) == 0 {
-			// The Inbox is closed and empty.
 			return Message{}, ErrClosed
 		}
 		m := b.messages[0]

@@ -187,8 +187,8 @@ func userTopic(topic string) error {
 // Use adds middleware for all messages, including those for routes that are registered later. Middleware runs
 // in the order in which it was added. Use calls each function once to build the chain.
 //
-// Middleware also sees messages that match no route, for which next returns [ErrNoListener]. The exception is
-// [Accepted] messages, which are rejected before the middleware if they have no route.
+// Middleware also sees messages that match no route, for which next returns [ErrNoListener]. The exceptions are
+// [Accepted] messages and pushes to a group, which are rejected before the middleware if they have no route.
 //
 // Streams bypass this middleware; see [Mux.UseStream]. Middleware owns the Body, so once a Mux has middleware,
 // [Borrow] takes effect only around the whole Mux and not on individual routes.
@@ -227,5 +227,4 @@ func (l *layer[H]) appendTo(list *atomic.Pointer[layer[H]]) {
 	routeChanges.Add(1)
 }
 
-// A wrapper is a Handler that wraps another; see [Handler].
 type wrapper interface{ Unwrap() Handler }

@@ -52,7 +52,6 @@ func destination(h Handler, group, topic string) (Handler, error) {
 	return nil, noListener(topic)
 }
 
-// checkTopic returns the handler that env would reach, or the status and text with which to reject env.
 func (m *Messenger) checkTopic(env *codec.Envelope, in *sp.Inbound) (h Handler, s codec.Status, text string) {
 	defer func() {
 		if v := recover(); v != nil {
@@ -74,7 +73,7 @@ func noListener(topic string) error {
 	return fmt.Errorf("%w on topic %q", ErrNoListener, topic)
 }
 
-// noRouteError is the ErrNoListener that a Mux returns. It carries the information that topicHint needs.
+// noRouteError is the ErrNoListener that a Mux returns.
 type noRouteError struct {
 	error
 	topic    string

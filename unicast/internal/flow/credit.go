@@ -19,7 +19,6 @@ func (in *In) Shrink(window int, offset uint64) {
 	in.Window = window
 }
 
-// Credit returns how much was read, and how much more the peer may send.
 func (in *In) Credit() codec.StreamCredit {
 	return codec.StreamCredit{Stopped: in.Stopped, Consumed: in.consumed, Limit: in.limit(), Bytes: in.bytes, Messages: in.messages}
 }

@@ -8,7 +8,6 @@ package flow
 import "hash/crc32"
 
 const (
-	// MaxFrame is the maximum size of a frame's data, in bytes.
 	MaxFrame = 64 << 10
 
 	// MaxInFlight is the maximum number of frames in flight, counted from the oldest unacknowledged frame. Frames can

@@ -45,7 +45,6 @@ type In struct {
 	advertisedEnd bool   // the peer is certain to learn that reading has finished
 }
 
-// An earlyFrame is a frame that arrived before its predecessor.
 type earlyFrame struct {
 	offset uint64
 	sum    uint32
@@ -73,14 +72,14 @@ func (in *In) Accept(f *codec.StreamFrame, owned bool) (codec.StreamState, error
 		return 0, errBadEnd
 	}
 	if in.Stopped {
-		// Discard the data, but record the end offset, which Finished waits for.
+		// Record the end offset, which Finished waits for.
 		if f.Fin {
 			in.endKnown, in.end = true, end
 		}
 		return codec.StreamTaken, nil
 	}
 	if end > in.limit() {
-		// The frame exceeds the credit. The peer keeps it, and sends it again.
+		// The peer keeps the frame, and sends it again.
 		return codec.StreamFull, nil
 	}
 	if f.Fin && !in.endKnown {
@@ -109,7 +108,6 @@ func (in *In) furthest() uint64 {
 	return in.next
 }
 
-// advance appends the frame that starts at in.next, and any buffered frames that directly follow it.
 func (in *In) advance(f *codec.StreamFrame, owned bool) error {
 	if err := in.append(earlyFrame{f.Offset, f.Sum, f.Data}, owned); err != nil {
 		return err
@@ -124,12 +122,10 @@ func (in *In) advance(f *codec.StreamFrame, owned bool) error {
 	return nil
 }
 
-// keep buffers an out-of-order frame until the data before it has arrived.
 func (in *In) keep(f *codec.StreamFrame, owned bool) (codec.StreamState, error) {
 	e := earlyFrame{f.Offset, f.Sum, f.Data}
 	i, found := slices.BinarySearchFunc(in.early, e, func(a, b earlyFrame) int { return cmp.Compare(a.offset, b.offset) })
 	if found && in.early[i].end() == e.end() {
-		// The frame is a duplicate of one that is already buffered.
 		return codec.StreamTaken, nil
 	}
 	if i > 0 && in.early[i-1].end() > e.offset || i < len(in.early) && e.end() > in.early[i].offset {
@@ -180,7 +176,6 @@ func (in *In) Recv() ([]byte, error) {
 	case in.endKnown && in.consumed+uint64(in.left) > in.end:
 		return nil, errCutShort
 	case in.incomplete() && !in.Reserved:
-		// Leave the message in the window until it is complete or has extra memory.
 		return nil, nil
 	}
 	// Allocate for the data that has arrived, not for the announced length.
@@ -240,7 +235,6 @@ func (in *In) Read(p []byte) (n int, err error) {
 		n += moved
 		in.bytes += uint64(moved)
 		if in.left > 0 || len(in.Part) > 0 {
-			// p is full, or the rest of the message has not arrived.
 			break
 		}
 		in.done()
@@ -254,10 +248,8 @@ func (in *In) begin() error {
 		if len(in.pieces) == 0 {
 			switch {
 			case !in.endKnown || in.consumed < in.end:
-				// More data is to come.
 				return nil
 			case in.shift > 0:
-				// The stream ends in the middle of a length.
 				return errCutShort
 			}
 			return io.EOF
@@ -270,7 +262,6 @@ func (in *In) begin() error {
 			return &codec.LimitError{What: "message", Size: int(in.length), Limit: in.MaxMessage}
 		}
 		if b&0x80 != 0 {
-			// The varint has another byte.
 			continue
 		}
 		if b == 0 && in.shift > 7 {
@@ -291,7 +282,6 @@ func (in *In) done() {
 	in.Part, in.Reserved = nil, false
 }
 
-// drop consumes n bytes of the first piece.
 func (in *In) drop(n int) {
 	in.consumed += uint64(n)
 	in.pieces[0] = in.pieces[0][n:]
@@ -309,8 +299,6 @@ func (in *In) Stop() {
 
 func (in *In) AllRead() bool { return in.endKnown && in.consumed == in.end }
 
-// Finished reports whether the direction is complete: it has been read to its end, or the reader has stopped and the
-// end has arrived.
 func (in *In) Finished() bool { return in.AllRead() || in.Stopped && in.endKnown }
 
 // BetweenMessages reports whether the direction is open, and all received data has been read as complete messages.

@@ -19,19 +19,16 @@ type Chunk struct {
 	number uint64 // the frame's sequence number
 }
 
-// NewEmptyChunk returns a Chunk for a frame without data.
 func NewEmptyChunk() *Chunk { return &Chunk{Buf: make([]byte, codec.StreamOverhead)} }
 
 func (c *Chunk) data() []byte { return c.Buf[codec.StreamOverhead:] }
 
-// Size returns the size of the data in bytes.
 func (c *Chunk) Size() int { return len(c.Buf) - codec.StreamOverhead }
 
 type fullBuffer [codec.StreamOverhead + MaxFrame]byte
 
 var buffers = sync.Pool{New: func() any { return new(fullBuffer) }}
 
-// newBuffer returns a Chunk.Buf with capacity for size bytes of data.
 func newBuffer(size int) []byte {
 	if size < MaxFrame/4 {
 		return make([]byte, codec.StreamOverhead, codec.StreamOverhead+size)
@@ -101,7 +98,6 @@ func (o *Out) add(b []byte, more int) {
 	}
 }
 
-// End closes the direction for writing.
 func (o *Out) End() { o.Fin = true }
 
 // Sent returns the offset after the last byte that Next has returned.
@@ -114,11 +110,9 @@ func (o *Out) fullSize() int {
 	return o.Frame
 }
 
-// Due reports whether Next would return a frame.
 func (o *Out) Due() bool {
 	switch {
 	case o.finSent:
-		// The final frame has already been sent.
 		return false
 	case len(o.InFlight) > 0 && o.frames-o.InFlight[0].number >= uint64(o.MaxInFlight):
 		// The peer could not buffer another out-of-order frame.
@@ -128,7 +122,6 @@ func (o *Out) Due() bool {
 	}
 	size := min(o.Chunks[0].Size(), o.fullSize())
 	if o.sent+uint64(size) > o.Credit.Limit {
-		// The peer has not granted enough credit.
 		return false
 	}
 	// Hold back a partial frame until an acknowledgment arrives, unless few frames are in flight.
@@ -141,7 +134,6 @@ func (o *Out) Next() *Chunk {
 		return nil
 	}
 	if o.Credit.Stopped {
-		// The peer has stopped reading, so send only the final frame.
 		o.drop()
 	}
 	c := o.take()
@@ -218,13 +210,11 @@ func (o *Out) GiveUpCredit(window int) uint64 {
 	return o.Credit.Limit
 }
 
-// AllowGrowth removes the cap that GiveUpCredit set.
 func (o *Out) AllowGrowth() { o.ceiling = 0 }
 
 // CaughtUp reports whether the peer is known to have read all that was written so far.
 func (o *Out) CaughtUp() bool { return o.Credit.Consumed == o.written && !o.dropped }
 
-// Consumed reports whether the peer has read all data, and has received the end.
 func (o *Out) Consumed() bool { return o.finAcked && o.CaughtUp() }
 
 // Finished reports whether the direction needs no further frame or credit.
