@@ -13,7 +13,6 @@ type pooledBuffer struct{ buf []byte }
 // minPooled is the size below which an allocation is as cheap as a pooled buffer.
 const minPooled = 512
 
-// bufferPools holds the idle buffers by size class.
 var bufferPools [4 * 32]sync.Pool
 
 // bufferClass returns the size class for n bytes. It rounds up by at most 25%, because unused capacity counts against
@@ -24,7 +23,6 @@ func bufferClass(n int) (class, size int) {
 	return 4*shift + quarters - 5, quarters << shift
 }
 
-// getBuffer returns an empty pooled buffer with a capacity of at least n bytes.
 func getBuffer(n int) *pooledBuffer {
 	class, size := bufferClass(max(n, minPooled))
 	if b, ok := bufferPools[class].Get().(*pooledBuffer); ok {

@@ -9,7 +9,6 @@ import (
 
 type semaphore chan struct{}
 
-// acquire takes a slot. It returns false if none is free before ctx is done.
 func (s semaphore) acquire(ctx context.Context) bool {
 	if s.tryAcquire() {
 		return true
@@ -47,5 +46,4 @@ func wait(ctx context.Context, signal <-chan struct{}, d time.Duration) bool {
 
 func newBackoff() await.Backoff { return await.Backoff{Min: 15 * time.Millisecond, Max: time.Second} }
 
-// attemptsPerWarning is how many consecutive attempts must fail before a warning is logged.
 const attemptsPerWarning = 8

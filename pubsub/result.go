@@ -55,7 +55,6 @@ func (x *subscriber) newResultLocked(from instance, f *feed, op codec.TopicOp, a
 		r.queue = &f.results
 		r.queue.expect()
 	} else {
-		// An older release requests each result in a separate call.
 		r.done = make(chan struct{})
 		x.keepCollectableLocked(ackID{from, ack}, r)
 	}
@@ -106,7 +105,6 @@ func (r *result) outcome() codec.TopicOutcome {
 		// No handler saw the message, so the publisher may report NOT DELIVERED.
 		return codec.TopicUnseen
 	case r.unseen && r.err == nil:
-		// One subscription has handled or stored the message, and another never saw it.
 		return codec.TopicPartlyUnseen
 	case !r.touched && r.deferred:
 		return codec.TopicDeferred
@@ -193,7 +191,6 @@ func (q *resultQueue) close() {
 	q.changed.Notify()
 }
 
-// serveResults waits until results for a publisher are ready, and returns them.
 func (x *subscriber) serveResults(ctx context.Context, from instance, confirmed uint64) ([]byte, error) {
 	x.mu.Lock()
 	q := &x.feedOfLocked(from).results

@@ -180,7 +180,6 @@ func (r *awaitedResults) deliver(results codec.TopicResults) {
 	r.stopIfIdle()
 }
 
-// collectOne requests the result of a delivered message from a peer that does not batch results.
 func (x *publisher) collectOne(ctx context.Context, p *peer, ack uint64) (handledBy string, err error) {
 	if !p.collects.acquire(ctx) {
 		return "", failure(p.name, unicast.Unknown, ctx.Err())

@@ -88,7 +88,7 @@ func OnLagged(f func(missed int)) SubscribeOption { return func(s *Subscription)
 type Subscription struct {
 	t *Topics
 	selector
-	extraPatterns []string // patterns in addition to selector.pattern
+	extraPatterns []string
 	handler       Handler
 	onLagged      func(int)
 	parallel      int // written with subscriber.mu and mu held
@@ -101,7 +101,7 @@ type Subscription struct {
 	ctx    context.Context
 	cancel context.CancelFunc
 	done   chan struct{}
-	wakeUp chan struct{} // buffered
+	wakeUp chan struct{}
 	missed atomic.Uint64
 	values latestValues // used only by the work goroutine
 
@@ -204,7 +204,6 @@ func (s *Subscription) wake() {
 	}
 }
 
-// push queues r, dropping the oldest messages if the queue is full.
 func (s *Subscription) push(r *run) {
 	s.mu.Lock()
 	s.shrinkLocked(s.t.cfg.QueueBytes - r.cost())
@@ -239,7 +238,6 @@ func (s *Subscription) popLocked() *run {
 	return r
 }
 
-// work handles the queue until the subscription is withdrawn and idle.
 func (s *Subscription) work() {
 	var r *run
 	defer close(s.done)
