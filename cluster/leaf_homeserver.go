@@ -91,10 +91,10 @@ func newHomeServer(n *Node) *homeServer {
 	return hs
 }
 
-// countLocked returns the number of connected leaves. Node.mu is held.
+// Node.mu is held.
 func (hs *homeServer) countLocked() int { return len(hs.leaves) }
 
-// hadLeavesLocked reports whether this node has a leaf, or has had one within the last d. Node.mu is held.
+// Node.mu is held.
 func (hs *homeServer) hadLeavesLocked(d time.Duration) bool {
 	return len(hs.leaves) > 0 || time.Since(hs.lastLeft) < d
 }
@@ -105,7 +105,7 @@ func (hs *homeServer) vouchesForLocked(key string) bool {
 	return leaf != nil && leaf.vouched
 }
 
-// connOfLocked returns the connection of a leaf, or nil. Node.mu is held.
+// Node.mu is held.
 func (hs *homeServer) connOfLocked(key string) *control.Conn {
 	if leaf := hs.leaves[key]; leaf != nil {
 		return leaf.conn
@@ -113,7 +113,7 @@ func (hs *homeServer) connOfLocked(key string) *control.Conn {
 	return nil
 }
 
-// heartbeatOfLocked returns a connected leaf's heartbeat interval, or 0. Node.mu is held.
+// Node.mu is held.
 func (hs *homeServer) heartbeatOfLocked(key string) time.Duration {
 	if leaf := hs.leaves[key]; leaf != nil {
 		return leaf.heartbeatInterval
@@ -121,7 +121,7 @@ func (hs *homeServer) heartbeatOfLocked(key string) time.Duration {
 	return 0
 }
 
-// leafSavesPower reports whether r is a leaf of this node that saves power. Node.mu is not held.
+// Node.mu is not held.
 func (hs *homeServer) leafSavesPower(r *roster.Record) bool {
 	if !r.Leaf {
 		return false
@@ -144,7 +144,6 @@ func (hs *homeServer) anyComesFrom(match func(source, own netip.Addr) bool) bool
 	return false
 }
 
-// serveControl serves an inbound control connection until it closes.
 func (hs *homeServer) serveControl(stream *mlnet.ControlStream, release func()) {
 	n := hs.node
 	conn := control.New(stream, stream.End, n.settings.streamTimeout()/2, 0)
@@ -166,7 +165,6 @@ func (hs *homeServer) serveControl(stream *mlnet.ControlStream, release func()) 
 	}
 }
 
-// serveHello admits a leaf or a watcher, and serves it.
 func (hs *homeServer) serveHello(conn *control.Conn, stream *mlnet.ControlStream, body []byte, release func()) error {
 	n := hs.node
 	hello, err := wire.ParseHello(body)
@@ -237,7 +235,6 @@ func (hs *homeServer) serveHello(conn *control.Conn, stream *mlnet.ControlStream
 	return err
 }
 
-// checkOwnRole returns why this node may not be a home, or nil.
 func (hs *homeServer) checkOwnRole() error {
 	n := hs.node
 	own := n.record(n.key)
@@ -311,7 +308,7 @@ func (hs *homeServer) admitClient(c *client, shortage error) *wire.Refusal {
 	return nil
 }
 
-// clientsLike returns hs.leaves if r is a leaf, and hs.watchers otherwise. Node.mu guards the result.
+// Node.mu guards the result.
 func (hs *homeServer) clientsLike(r *roster.Record) map[string]*client {
 	if r.Leaf {
 		return hs.leaves
@@ -422,7 +419,7 @@ func (hs *homeServer) dropClient(c *client) {
 	n.protocols.clientDroppedLocked(c)
 }
 
-// removeClientLocked frees c's slot if c still holds it. Node.mu is held.
+// Node.mu is held.
 func (hs *homeServer) removeClientLocked(c *client) {
 	key, name := c.record.Key, clientNameOf(c.record)
 	all := hs.clientsLike(c.record)
@@ -442,7 +439,7 @@ func (hs *homeServer) removeClientLocked(c *client) {
 	}
 }
 
-// dropAllLocked closes the connections of all leaves and watchers. Node.mu is held.
+// Node.mu is held.
 func (hs *homeServer) dropAllLocked() {
 	for _, all := range []map[string]*client{hs.leaves, hs.watchers} {
 		for _, c := range all {
@@ -512,7 +509,6 @@ func (hs *homeServer) handleRecord(c *client, raw []byte) error {
 	return nil
 }
 
-// handleHomeList applies a leaf's HomeList, which must include this node, and starts reporting the leaf as alive.
 func (hs *homeServer) handleHomeList(c *client, body []byte) error {
 	n := hs.node
 	list, err := n.verifier.parseHomeList(c.record, body)

@@ -198,7 +198,7 @@ func (h *homes) introduce() (apart bool) {
 	return h.introduceLocked()
 }
 
-// introduceLocked is like introduce. Node.mu is held.
+// Node.mu is held.
 func (h *homes) introduceLocked() (apart bool) {
 	n := h.node
 	// A home's instance is known only after it has sent its list.

@@ -56,7 +56,7 @@ func (h *homes) beEager() {
 	h.beEagerLocked()
 }
 
-// beEagerLocked is like beEager. Node.mu is held.
+// Node.mu is held.
 func (h *homes) beEagerLocked() {
 	h.eagerUntil = time.Now().Add(eagerTime)
 	h.sleepEnded.Notify()
@@ -102,7 +102,6 @@ func (h *homes) noteNetworkChange() {
 // release, and below the 30 s after which strict routers and proxies drop an idle connection.
 const powerSaveInterval = 24 * time.Second
 
-// checkSavePower rejects Config.SavePower on a node that can never be a leaf.
 func (s *settings) checkSavePower() error {
 	switch {
 	case !s.SavePower:

@@ -115,7 +115,6 @@ func (pr *presence) listAgainAfterNewCharter() {
 	}
 }
 
-// handleEntry verifies and applies a home's report about one instance.
 func (pr *presence) handleEntry(hc *homeConn, entry wire.Entry) {
 	n := pr.node
 	var identityChanged <-chan struct{}
@@ -349,12 +348,12 @@ func (pr *presence) applyHomeListLocked(key string, list wire.HomeList) {
 	}
 }
 
-// hasListLocked reports whether a connected home has sent its whole list. Node.mu is held.
+// Node.mu is held.
 func (pr *presence) hasListLocked() bool {
 	return slices.ContainsFunc(pr.conns, func(hc *homeConn) bool { return hc.listed })
 }
 
-// isReportedAliveLocked reports whether some home currently reports an instance as alive. Node.mu is held.
+// Node.mu is held.
 func (pr *presence) isReportedAliveLocked(key string) bool {
 	return pr.node.homeServer.vouchesForLocked(key) || slices.ContainsFunc(pr.conns, func(hc *homeConn) bool { return hc.reportsAlive[key] })
 }
@@ -397,7 +396,7 @@ func (pr *presence) failUnreported() {
 	}
 }
 
-// addConnLocked starts accepting reports from a home. Node.mu is held.
+// Node.mu is held.
 func (pr *presence) addConnLocked(hc *homeConn) {
 	pr.conns = append(pr.conns, hc)
 	pr.node.protocols.homeConnectedLocked(hc)
@@ -446,7 +445,7 @@ func (pr *presence) dropConnLocked(hc *homeConn) {
 	}
 }
 
-// dropConnsLocked closes all control connections that this node has dialed. Node.mu is held.
+// Node.mu is held.
 func (pr *presence) dropConnsLocked() {
 	for _, hc := range slices.Clone(pr.conns) {
 		pr.dropConnLocked(hc)
@@ -531,7 +530,7 @@ func (pr *presence) failUnheardLocked(key string) {
 	}
 }
 
-// stopListeningLocked stops listenFor for an instance. Node.mu is held.
+// Node.mu is held.
 func (pr *presence) stopListeningLocked(key string) {
 	if stop := pr.listening[key]; stop != nil {
 		stop()
