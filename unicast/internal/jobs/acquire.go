@@ -59,7 +59,6 @@ func (s *Slots) Acquire(ctx context.Context, topic string) (release func(), err 
 	}, nil
 }
 
-// releaseFunc returns the function that frees the slot of a call that has not waited.
 func (s *Slots) releaseFunc(ctx context.Context, topic string) func() {
 	if !s.rule.WantsSample() {
 		return func() { s.Finish(0) }

@@ -27,7 +27,6 @@ const (
 
 var errHangs = errors.New("its recent calls timed out without a reply")
 
-// breaker is the state of the circuit breaker for one member.
 type breaker struct {
 	failures   uint8 // one bit per recent result, set for a failure; the lowest bit is the latest
 	timeouts   int   // timeouts since repliedAt that suggest that the member hangs
@@ -68,7 +67,6 @@ func (b *breaker) endTrial() {
 	}
 }
 
-// recordReplyLocked records that the handler on w has returned, with or without an error.
 func (q *Queue) recordReplyLocked(w *memberView, took time.Duration, now time.Time) {
 	if w.hangs {
 		w.hangs, w.pauseUntil = false, now
@@ -83,7 +81,6 @@ func (q *Queue) recordReplyLocked(w *memberView, took time.Duration, now time.Ti
 // increases if members often reply again after timeouts, which indicates that the callers' deadlines are short.
 func (q *Queue) hangThresholdLocked() int { return hangAfter + 32*q.timeoutsPerReply/replyScale }
 
-// recordFailureLocked records a handler failure, and pauses w after pauseAfter consecutive failures.
 func (q *Queue) recordFailureLocked(w *memberView, now time.Time) {
 	w.failures |= 1
 	inRow := bits.TrailingZeros8(^w.failures)

@@ -165,7 +165,6 @@ func (q *Queue) compareLocked(a, b *memberView) int {
 	return -1
 }
 
-// continuesRunLocked reports whether the member that got the last job should also get the next.
 func (q *Queue) continuesRunLocked(now time.Time) bool {
 	w := q.latest
 	switch {
@@ -176,7 +175,6 @@ func (q *Queue) continuesRunLocked(now time.Time) bool {
 		// The jobs are too slow or too far apart to share system calls.
 		return false
 	case w.failures != 0 || w.slow != 0:
-		// The member has recently failed or been slow.
 		return false
 	}
 	// Continue only if the member is idle or has capacity for a whole run. A capacity above maxCapacity does not count,
@@ -235,7 +233,6 @@ func (w *memberView) backOff(r *Result, now time.Time) {
 	w.extendBackoff(now)
 }
 
-// setRefuses records whether w refuses connections, and reassigns the waiting jobs that may fail over.
 func (w *memberView) setRefuses(refuses bool, now time.Time) {
 	if w.refuses != refuses {
 		w.refuses = refuses

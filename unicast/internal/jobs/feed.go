@@ -113,7 +113,6 @@ func (f *Feed) Close() {
 	f.q.Release()
 }
 
-// dueLocked returns how many jobs may be pulled now.
 func (f *Feed) dueLocked() int {
 	most := maxPulled
 	if f.quick >= maxQuick {
@@ -122,7 +121,6 @@ func (f *Feed) dueLocked() int {
 	return min(f.offered, max(most-f.pulled, 0))
 }
 
-// updateLocked updates the Feed's queue entry to match the number of jobs that may be pulled.
 func (f *Feed) updateLocked(now time.Time) {
 	q, j := f.q, &f.job
 	if j.entry == nil {
@@ -145,7 +143,6 @@ func (f *Feed) updateLocked(now time.Time) {
 	}
 }
 
-// startLocked sends jobs to the members that are believed to be free, and queues the rest.
 func (f *Feed) startLocked(now time.Time) {
 	q, j := f.q, &f.job
 	if f.dueLocked() == 0 {
@@ -157,7 +154,6 @@ func (f *Feed) startLocked(now time.Time) {
 	for f.dueLocked() > 0 {
 		w := q.findFreeLocked(j, now)
 		if w == nil {
-			// A single queue entry represents all remaining jobs.
 			j.number, j.copies, j.since = q.s.tickLocked(), f.dueLocked(), now
 			q.insertLocked(j, now)
 			q.scheduleLocked(now)
@@ -167,7 +163,6 @@ func (f *Feed) startLocked(now time.Time) {
 	}
 }
 
-// serveWaitingLocked pulls one job from a waiting Feed, and moves the Feed to the back of the queue.
 func (f *Feed) serveWaitingLocked(a Attempt, now time.Time) {
 	q, j := f.q, &f.job
 	f.handOverLocked(a)
@@ -184,8 +179,6 @@ func (f *Feed) serveWaitingLocked(a Attempt, now time.Time) {
 	}
 }
 
-// handOverLocked passes an attempt to a worker. It prefers the worker that is currently in Finish, then an idle one,
-// and otherwise starts a new goroutine.
 func (f *Feed) handOverLocked(a Attempt) {
 	f.offered--
 	f.pulled++
@@ -204,7 +197,6 @@ func (f *Feed) handOverLocked(a Attempt) {
 	}
 }
 
-// work pulls jobs until the Feed or the Messenger is closed.
 func (f *Feed) work(a Attempt) {
 	w := new(worker)
 	for open := true; open; {

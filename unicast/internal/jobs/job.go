@@ -78,7 +78,6 @@ func (a *Attempt) Position() uint8 {
 	return a.ticket.assigned
 }
 
-// Age returns the time since the member was chosen.
 func (a *Attempt) Age() time.Duration { return time.Since(a.begun) }
 
 // isCall reports whether the job is an application's Send or Request, whose caller waits for the result.
@@ -177,7 +176,7 @@ func (q *Queue) Next(j *Job, wait WaitFunc) error {
 	return j.err
 }
 
-// fetchMembersLocked waits for the Directory to fetch the missing members. It releases s.mu while waiting.
+// fetchMembersLocked releases s.mu while waiting.
 func (q *Queue) fetchMembersLocked(wait WaitFunc) {
 	q.s.mu.Unlock()
 	ctx, stop := wait()
@@ -222,7 +221,6 @@ func (q *Queue) awaitLocked(j *Job, wait WaitFunc, now time.Time) {
 		return
 	}
 	if ctx.Err() == nil {
-		// The Messenger was closed.
 		q.giveUpLocked(j, nil)
 	} else {
 		q.giveUpLocked(j, await.Cause(ctx))

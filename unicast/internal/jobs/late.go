@@ -15,7 +15,7 @@ func (s *Slots) IsTooLate(topic string, left time.Duration) bool {
 	return s.contended || len(s.waitList) > 0
 }
 
-// Observe records the duration of a call's handler. It does nothing if s is nil.
+// Observe does nothing if s is nil.
 func (s *Slots) Observe(topic string, begun, deadline time.Time, hadTicket bool) {
 	if s == nil || !s.rule.WantsSample() {
 		return

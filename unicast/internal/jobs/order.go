@@ -41,7 +41,6 @@ func (p *arrivals) firstMissing() uint64 { return p.before + uint64(p.complete) 
 func (s *Slots) newWaiterLocked(from string, h *reservation, position uint8, rtt time.Duration) waiter {
 	switch {
 	case h == nil:
-		// A job without a reservation goes behind all others.
 		s.ranks++
 		return waiter{rank: s.ranks}
 	case position == 0:
@@ -64,7 +63,6 @@ func (s *Slots) addWaiterLocked(w waiter) {
 	s.prefetched = slices.Insert(s.prefetched, at, w)
 }
 
-// beginAdmittedLocked gives the free slots to the admitted jobs.
 func (s *Slots) beginAdmittedLocked() {
 	for len(s.prefetched) > 0 && s.freeLocked() > 0 && !s.defersLocked(&s.prefetched[0]) {
 		if s.letPassLocked(&s.prefetched[0]) {
@@ -92,7 +90,6 @@ func (s *Slots) defersLocked(w *waiter) bool {
 		case id.From != w.from || h.stage != awaited || h.firstMissing() >= w.rank:
 			// No job of this ticket has to start before w.
 		case left <= 0:
-			// The earlier jobs did not arrive in time.
 			h.stage = overtaken
 		default:
 			passed += int(min(uint64(h.slots), w.rank-h.firstMissing()))

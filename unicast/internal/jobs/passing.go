@@ -12,7 +12,6 @@ import (
 // A ticket may overtake a waiting job if the job's round-trip time is more than passFactor times the ticket's.
 const passFactor = 4
 
-// passing holds the state for alternating between tickets and prefetched jobs.
 type passing struct {
 	wasLast bool // the last free slot went to an overtaking ticket
 	// No ticket overtakes before notBefore. This compensates the waiting jobs for the time that a slot was reserved but
