@@ -52,8 +52,6 @@ type Queue struct {
 
 func (q *Queue) Release() { q.users.Add(-1) }
 
-// SetMembers makes q use names instead of the Directory's members, unless it already has a list with a higher
-// revision.
 func (q *Queue) SetMembers(names []string, revision uint64) {
 	q.s.mu.Lock()
 	defer q.s.mu.Unlock()
@@ -116,7 +114,6 @@ func (q *Queue) refreshLocked(now time.Time) {
 	}
 }
 
-// recountLocked recomputes the members to which each waiting job may go.
 func (q *Queue) recountLocked(now time.Time) {
 	q.total, q.shared = 0, 0
 	for _, w := range q.members {
@@ -172,8 +169,6 @@ func (q *Queue) ownerOfLocked(key string) *memberView {
 	return q.members[Owner(q.members, key)]
 }
 
-// nextOwnerLocked returns the owner of j's key among the members that do not refuse connections. If all refuse, it
-// returns the current owner.
 func (q *Queue) nextOwnerLocked(j *Job, now time.Time) *memberView {
 	running := slices.DeleteFunc(slices.Clone(q.members), func(w *memberView) bool {
 		return w.refuses && !q.usableLocked(w, now) // usableLocked also starts a probe
@@ -195,7 +190,6 @@ func (q *Queue) reconsiderLocked(j *Job, now time.Time) {
 // Feed also uses them after waiting for avoidTime.
 func (q *Queue) reviewAvoidedLocked(now time.Time) {
 	if !slices.ContainsFunc(q.members, func(w *memberView) bool { return w.barred > 0 }) {
-		// No waiting job avoids a member.
 		return
 	}
 	troubled := slices.ContainsFunc(q.members, func(w *memberView) bool { return w.down || q.pausedLocked(w, now) })
@@ -262,8 +256,6 @@ func (q *Queue) shareLocked(w *memberView, now time.Time) int {
 // nil.
 func (q *Queue) findFreeLocked(j *Job, now time.Time) *memberView {
 	if j.needsTicket() || j.tries >= directTries {
-		// A rejection would be too costly, or the job has used up its direct tries, so it must wait for a
-		// reservation.
 		return nil
 	}
 	free := func(w *memberView) bool {
@@ -355,13 +347,11 @@ func (q *Queue) insertLocked(j *Job, now time.Time) {
 	q.countLocked(j, j.copies)
 	j.wait = j.ruleIn(q).Enqueue("", j.arrived, overload.Deadline{At: j.Deadline}, func(wait *overload.Wait) { q.shed(j, wait) })
 	if q.alarm == nil {
-		// The goroutine runs only while jobs wait.
 		q.alarm = time.NewTimer(TicketLifetime)
 		q.s.cfg.Go(q.watch)
 	}
 }
 
-// removeLocked removes j from the waiting jobs, and wakes its caller.
 func (q *Queue) removeLocked(j *Job) {
 	q.countLocked(j, -j.copies)
 	q.waiting.Remove(j.entry)

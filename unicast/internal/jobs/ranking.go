@@ -14,7 +14,6 @@ type ranked struct {
 	overdue error
 }
 
-// NewRanking returns the Ranking of members. overdue holds the nodes whose membership is not known yet.
 func NewRanking(members []Member, overdue map[string]error) Ranking {
 	var r Ranking
 	for _, m := range members {
@@ -69,7 +68,6 @@ func (r Ranking) Owner(key string) (string, error) {
 	return owner.name, nil
 }
 
-// highest returns the node with the highest weight for the hash of a key, or nil and 0.
 func highest(nodes []ranked, hash uint64) (node *ranked, weight uint64) {
 	for i := range nodes {
 		if w := mix(hash ^ nodes[i].seed); node == nil || w > weight {

@@ -11,7 +11,6 @@ const (
 	maxWidening     = time.Second
 )
 
-// watch reschedules the Queue when the alarm fires or the membership changes. It runs until no job is waiting.
 func (q *Queue) watch() {
 	q.s.mu.Lock()
 	defer q.s.mu.Unlock()

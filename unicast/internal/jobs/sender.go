@@ -38,7 +38,6 @@ type Membership struct {
 	Changed <-chan struct{}  // closed when the snapshot may be out of date; nil if changes are not signaled
 }
 
-// A Member identifies one instance of a group member.
 type Member struct {
 	Name     string
 	Instance uint64
@@ -96,7 +95,6 @@ type Key struct {
 	Class string
 }
 
-// hasTermsOf reports whether k and other can share a ticket, which requires the same prefetching and size class.
 func (k *Key) hasTermsOf(other *Key) bool {
 	return k.Stored == other.Stored && k.NoPrefetch == other.NoPrefetch && k.Large == other.Large
 }

@@ -117,7 +117,6 @@ func (s *Slots) AdmitNow(id TicketID, rtt time.Duration) (ok bool) {
 func (s *Slots) admitLocked(id TicketID, position uint8, rtt time.Duration) (a Admission, ok bool) {
 	h := s.reservations[id]
 	if h != nil {
-		// A job with a reservation is always admitted.
 		a.Late = h.stage == lapsed
 		h.note(position)
 		s.unreserveLocked(id, 1)
@@ -163,7 +162,6 @@ func (s *Slots) Finish(took time.Duration) {
 	s.advanceLocked()
 }
 
-// advanceLocked gives free slots to prefetched jobs, and then to the waiting list.
 func (s *Slots) advanceLocked() {
 	s.beginAdmittedLocked()
 	for len(s.waitList) > 0 {
@@ -181,7 +179,6 @@ func (s *Slots) advanceLocked() {
 	}
 }
 
-// grantLocked gives n slots to the ticket at index i of the waiting list.
 func (s *Slots) grantLocked(i, n int, stage reservationStage) {
 	t := s.waitList[i]
 	s.waitList = slices.Delete(s.waitList, i, i+1)
@@ -195,7 +192,6 @@ func (s *Slots) grantLocked(i, n int, stage reservationStage) {
 	t.granted <- n
 }
 
-// offerLocked returns how many slots to grant now to t, the first ticket in the waiting list.
 func (s *Slots) offerLocked(t *Ticket) int {
 	n := s.admitsLocked(horizon(t.RTT))
 	if t.RTT == 0 {

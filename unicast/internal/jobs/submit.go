@@ -42,7 +42,6 @@ func (q *Queue) Withdraw(j *Job, cause error) {
 	}
 }
 
-// giveUpLocked fails a waiting job. See Withdraw for cause.
 func (q *Queue) giveUpLocked(j *Job, cause error) {
 	now := time.Now()
 	if cause == nil {

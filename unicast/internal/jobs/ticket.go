@@ -90,7 +90,6 @@ func (s *Slots) Release(id TicketID, n int) {
 	s.advanceLocked()
 }
 
-// dismissLocked removes the chosen tickets from the waiting list, and grants them zero slots.
 func (s *Slots) dismissLocked(chosen func(*Ticket) bool) {
 	s.waitList = slices.DeleteFunc(s.waitList, func(t *Ticket) bool {
 		if !chosen(t) {
@@ -137,7 +136,6 @@ func (s *Slots) reservationTimeoutLocked(t *Ticket) time.Duration {
 	return reservationTimeout(t.RTT)
 }
 
-// countLocked adds n slots of h to the totals. n may be negative.
 func (s *Slots) countLocked(h *reservation, n int) {
 	if h.stage != lapsed {
 		s.reserved += n
