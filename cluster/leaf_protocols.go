@@ -30,25 +30,25 @@ func (idleProtocol) clientFrame(*client, byte, []byte) error    { return nil }
 func (idleProtocol) appendForClient(b []byte, _ *client) []byte { return b }
 func (idleProtocol) homeFrame(*homeConn, byte, []byte) error    { return nil }
 
-// clientAdmittedLocked does nothing. Node.mu is held.
+// Node.mu is held.
 func (idleProtocol) clientAdmittedLocked(*client) {}
 
-// clientDroppedLocked does nothing. Node.mu is held.
+// Node.mu is held.
 func (idleProtocol) clientDroppedLocked(*client) {}
 
-// homeConnectedLocked does nothing. Node.mu is held.
+// Node.mu is held.
 func (idleProtocol) homeConnectedLocked(*homeConn) {}
 
-// homeDroppedLocked does nothing. Node.mu is held.
+// Node.mu is held.
 func (idleProtocol) homeDroppedLocked(*homeConn) {}
 
-// recordStoredLocked does nothing. Node.mu is held.
+// Node.mu is held.
 func (idleProtocol) recordStoredLocked(_, _ *roster.Record) {}
 
 // controlProtocols forwards each call to all protocols. The list does not change once the node accepts connections.
 type controlProtocols []controlProtocol
 
-// clientAdmittedLocked implements controlProtocol. Node.mu is held.
+// Node.mu is held.
 func (all controlProtocols) clientAdmittedLocked(c *client) {
 	for _, p := range all {
 		p.clientAdmittedLocked(c)
@@ -71,14 +71,14 @@ func (all controlProtocols) appendForClient(b []byte, c *client) []byte {
 	return b
 }
 
-// clientDroppedLocked implements controlProtocol. Node.mu is held.
+// Node.mu is held.
 func (all controlProtocols) clientDroppedLocked(c *client) {
 	for _, p := range all {
 		p.clientDroppedLocked(c)
 	}
 }
 
-// homeConnectedLocked implements controlProtocol. Node.mu is held.
+// Node.mu is held.
 func (all controlProtocols) homeConnectedLocked(hc *homeConn) {
 	for _, p := range all {
 		p.homeConnectedLocked(hc)
@@ -94,14 +94,14 @@ func (all controlProtocols) homeFrame(hc *homeConn, kind byte, body []byte) erro
 	return nil
 }
 
-// homeDroppedLocked implements controlProtocol. Node.mu is held.
+// Node.mu is held.
 func (all controlProtocols) homeDroppedLocked(hc *homeConn) {
 	for _, p := range all {
 		p.homeDroppedLocked(hc)
 	}
 }
 
-// recordStoredLocked implements controlProtocol. Node.mu is held.
+// Node.mu is held.
 func (all controlProtocols) recordStoredLocked(previous, r *roster.Record) {
 	for _, p := range all {
 		p.recordStoredLocked(previous, r)

@@ -161,14 +161,14 @@ func (s *sites) clientFrame(c *client, kind byte, body []byte) error {
 	return nil
 }
 
-// recordStoredLocked implements controlProtocol. Node.mu is held.
+// Node.mu is held.
 func (s *sites) recordStoredLocked(previous, r *roster.Record) {
 	if previous == nil && r.Leaf && s.siteOf[r.Name] != 0 && s.node.homeServer.connOfLocked(r.Key) != nil {
 		s.notifyWatchersLocked(r.Name) // resend, because a watcher ignores the site of a leaf that it does not list yet
 	}
 }
 
-// notifyWatchersLocked queues a leaf's site for the watching members. Node.mu is held.
+// Node.mu is held.
 func (s *sites) notifyWatchersLocked(name string) {
 	for watcher, names := range s.unsent {
 		names[name] = struct{}{}
@@ -176,8 +176,7 @@ func (s *sites) notifyWatchersLocked(name string) {
 	}
 }
 
-// clientDroppedLocked implements controlProtocol. It keeps the leaf's site, since the leaf may only be asleep.
-// Node.mu is held.
+// clientDroppedLocked keeps the leaf's site, since the leaf may only be asleep. Node.mu is held.
 func (s *sites) clientDroppedLocked(c *client) {
 	removeFrom(s.readers, s.reading[c], c)
 	delete(s.reading, c)

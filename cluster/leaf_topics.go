@@ -70,10 +70,10 @@ func (d *topicDirectory) Recipients(service string) map[string]bool {
 	return offers
 }
 
-// clientAdmittedLocked implements controlProtocol. Node.mu is held.
+// Node.mu is held.
 func (d *topicDirectory) clientAdmittedLocked(c *client) { d.ClientAdmittedLocked(topicClient{c}) }
 
-// clientDroppedLocked implements controlProtocol. Node.mu is held.
+// Node.mu is held.
 func (d *topicDirectory) clientDroppedLocked(c *client) { d.ClientDroppedLocked(topicClient{c}) }
 
 func (d *topicDirectory) clientFrame(c *client, kind byte, body []byte) error {
@@ -84,17 +84,17 @@ func (d *topicDirectory) appendForClient(b []byte, c *client) []byte {
 	return d.AppendForClient(b, topicClient{c})
 }
 
-// homeConnectedLocked implements controlProtocol. Node.mu is held.
+// Node.mu is held.
 func (d *topicDirectory) homeConnectedLocked(hc *homeConn) { d.HomeConnectedLocked(topicHome{hc}) }
 
-// homeDroppedLocked implements controlProtocol. Node.mu is held.
+// Node.mu is held.
 func (d *topicDirectory) homeDroppedLocked(hc *homeConn) { d.HomeDroppedLocked(topicHome{hc}) }
 
 func (d *topicDirectory) homeFrame(hc *homeConn, kind byte, body []byte) error {
 	return d.HomeFrame(topicHome{hc}, kind, body)
 }
 
-// recordStoredLocked implements controlProtocol. Node.mu is held.
+// Node.mu is held.
 func (d *topicDirectory) recordStoredLocked(previous, r *roster.Record) {
 	if d.node.identity != nil { // only a cluster with certificates can have leaves
 		d.RecordStoredLocked(previous, r)
@@ -107,15 +107,15 @@ func (d *topicDirectory) MayOffer(r *roster.Record, service string) bool {
 	return r.Offer(service) != "" || d.node.catalog.unfetched(r, service)
 }
 
-// VouchesForLocked implements topicdir.Host. Node.mu is held.
+// Node.mu is held.
 func (d *topicDirectory) VouchesForLocked(key string) bool {
 	return d.node.homeServer.vouchesForLocked(key)
 }
 
-// WatchesAnyLocked implements topicdir.Host. Node.mu is held.
+// Node.mu is held.
 func (d *topicDirectory) WatchesAnyLocked() bool { return d.node.presence.watchesAnyLocked() }
 
-// WatchedHomeLocked implements topicdir.Host. Node.mu is held.
+// Node.mu is held.
 func (d *topicDirectory) WatchedHomeLocked(key string) topicdir.Home {
 	if w := d.node.presence.watches[key]; w != nil && w.conn != nil {
 		return topicHome{w.conn}
@@ -123,12 +123,12 @@ func (d *topicDirectory) WatchedHomeLocked(key string) topicdir.Home {
 	return nil
 }
 
-// IsIsolatedFormerLeafLocked implements topicdir.Host. Node.mu is held.
+// Node.mu is held.
 func (d *topicDirectory) IsIsolatedFormerLeafLocked() bool {
 	return d.node.isAloneLocked() && d.node.homes.isFormerLeafLocked()
 }
 
-// ViewChangedLocked implements topicdir.Host. Node.mu is held.
+// Node.mu is held.
 func (d *topicDirectory) ViewChangedLocked() { d.node.view.noteChange() }
 
 type topicHome struct{ *homeConn }
@@ -144,10 +144,10 @@ func (h topicHome) Send(kind byte, body []byte) {
 	}
 }
 
-// HasListedLocked implements topicdir.Home. Node.mu is held.
+// Node.mu is held.
 func (h topicHome) HasListedLocked() bool { return h.listed }
 
-// VouchesForLocked implements topicdir.Home. Node.mu is held.
+// Node.mu is held.
 func (h topicHome) VouchesForLocked(key string) bool { return h.reportsAlive[key] }
 
 type topicClient struct{ *client }
@@ -156,5 +156,5 @@ func (c topicClient) Record() *roster.Record { return c.record }
 func (c topicClient) Level() byte            { return c.level }
 func (c topicClient) Wake()                  { c.conn.Wake() }
 
-// IsCaughtUpLocked implements topicdir.Client. Node.mu is held.
+// Node.mu is held.
 func (c topicClient) IsCaughtUpLocked() bool { return c.pending != nil && len(c.pending) == 0 }

@@ -22,7 +22,7 @@ type homeWatch struct {
 	failed bool      // at least one attempt has failed or disconnected
 }
 
-// updateWatchLocked starts or stops watching an instance after its record has changed. Node.mu is held.
+// Node.mu is held.
 func (pr *presence) updateWatchLocked(r *roster.Record) {
 	n := pr.node
 	w := pr.watches[r.Key]
@@ -39,7 +39,6 @@ func (pr *presence) updateWatchLocked(r *roster.Record) {
 	}
 }
 
-// watchHome maintains a control connection to the home identified by key, until ctx is done.
 func (pr *presence) watchHome(ctx context.Context, key string, w *homeWatch) {
 	n := pr.node
 	backoff := await.Backoff{Min: 100 * time.Millisecond, Max: n.settings.heartbeatInterval()}
@@ -61,7 +60,6 @@ func (pr *presence) watchHome(ctx context.Context, key string, w *homeWatch) {
 	}
 }
 
-// connectAsWatcher connects to a home, and serves the connection until it closes.
 func (pr *presence) connectAsWatcher(ctx context.Context, key string, w *homeWatch) error {
 	n := pr.node
 	home := n.record(key)
@@ -116,7 +114,7 @@ func (pr *presence) isConnectingLocked() bool {
 	return false
 }
 
-// noteReferralLocked updates hc.referrals from an entry. Node.mu is held.
+// Node.mu is held.
 func (hc *homeConn) noteReferralLocked(entry wire.Entry) {
 	delete(hc.referrals, entry.Key)
 	if hc.referrals != nil && entry.Down == 0 && len(entry.Homes) > 0 && len(hc.referrals) < roster.MaxLeaves {

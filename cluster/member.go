@@ -121,7 +121,7 @@ func (n *Node) Forget(names ...string) (forgotten []string, err error) {
 	return forgotten, err
 }
 
-// forgetLocked implements Forget, except for updating the peer cache. n.mu is held.
+// Node.mu is held.
 func (n *Node) forgetLocked(names []string) (forgotten []string, err error) {
 	if n.stopping() {
 		return nil, n.closedError("forget")

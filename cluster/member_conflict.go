@@ -174,7 +174,6 @@ func (c *conflicts) otherInstances() []*roster.Record {
 	return others
 }
 
-// outranked reports whether another instance with this node's name ranks above it.
 func (c *conflicts) outranked() bool {
 	return slices.ContainsFunc(c.otherInstances(), func(r *roster.Record) bool { return r.Supersedes(c.node.record(c.node.key)) })
 }
