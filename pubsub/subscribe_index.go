@@ -157,7 +157,6 @@ func (x *subscriber) stopAccepting() (all []*Subscription) {
 	return all
 }
 
-// close releases the memory of all stored results.
 func (x *subscriber) close() {
 	x.mu.Lock()
 	defer x.mu.Unlock()

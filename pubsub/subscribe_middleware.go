@@ -32,7 +32,6 @@ type layer struct {
 	next    atomic.Pointer[layer]
 }
 
-// A delivery is the context value that passes a subscription's handler and Message.Kept through the middleware.
 type delivery struct {
 	handler Handler
 	kept    bool

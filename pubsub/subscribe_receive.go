@@ -179,7 +179,6 @@ func (x *subscriber) forgetSourceLocked(name string, s *source) {
 	delete(x.sources, name)
 }
 
-// allows reports whether the policy lets the caller publish r.
 func (x *subscriber) allows(ctx context.Context, r *run) bool {
 	if x.node.Identity() == nil || x.mail.Allows(ctx, "publish", r.Topic) {
 		return true

@@ -19,7 +19,7 @@ type client struct {
 	log   *ratelog.Log
 	pipe  *pipe
 
-	done chan struct{}  // closed when the connection is closed
+	done chan struct{}
 	gone atomic.Bool    // set just before done is closed
 	wg   sync.WaitGroup // the goroutines that serve the connection
 }
@@ -67,7 +67,6 @@ func (c *counters) checkSize(size, limit int) error {
 
 func (c *client) ended() bool { return c.gone.Load() }
 
-// unsent returns the error for a message that was not queued because the connection closed or ctx was done.
 func (c *client) unsent(ctx context.Context) error {
 	if c.ended() {
 		return notSent(c.pipe.closeCause())

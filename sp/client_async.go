@@ -33,7 +33,7 @@ type Begun struct {
 	conn *RequestConn
 	call pendingCall
 	to   Recipient
-	size int  // body size in bytes
+	size int
 	lent bool // the connection references the caller's body instead of a copy
 }
 

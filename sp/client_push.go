@@ -74,7 +74,6 @@ func (p *PushConn) send(ctx context.Context, parts ...[]byte) error {
 	return p.c.unsent(ctx)
 }
 
-// read discards incoming messages until the connection closes, and then saves the unwritten messages for Unsent.
 func (p *PushConn) read() {
 	for {
 		_, _, err := p.c.pipe.in.Next()

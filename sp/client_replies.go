@@ -102,7 +102,6 @@ func (r *RequestConn) passToken() {
 	}
 }
 
-// checkIdle wakes the background reader if no caller has read recently.
 func (r *RequestConn) checkIdle() {
 	if r.callerRead.Swap(false) {
 		r.idle.Reset(idleTime)
@@ -112,7 +111,6 @@ func (r *RequestConn) checkIdle() {
 	r.wakeReader()
 }
 
-// wakeReader passes the token to the background reader, unless a goroutine holds it.
 func (r *RequestConn) wakeReader() {
 	r.mu.Lock()
 	free := !r.reading
@@ -177,7 +175,6 @@ func (r *RequestConn) readBatch() error {
 	return err
 }
 
-// parkReader releases the read token and returns true, unless the background reader must keep reading.
 func (r *RequestConn) parkReader() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -51,7 +51,7 @@ type RequestConn struct {
 	readToken  chan struct{} // tells the background reader to start reading
 	callerRead atomic.Bool   // a caller has read since the idle timer last fired
 	idle       *time.Timer
-	idleArmed  atomic.Bool // the idle timer is running
+	idleArmed  atomic.Bool
 
 	// These fields support the requests made with Begin.
 	staysReading bool        // the background reader does not stop when idle, which avoids waking it; guarded by mu
@@ -68,7 +68,6 @@ type RequestConn struct {
 	requestFriend
 }
 
-// A requestKind marks the requests that need special treatment.
 type requestKind uint8
 
 const (
@@ -77,7 +76,6 @@ const (
 	heartbeatRequest              // only tests the connection; see requestAPI.DoHeartbeat
 )
 
-// pendingCall is one outstanding request.
 type pendingCall struct {
 	id              uint32
 	kind            requestKind
@@ -331,7 +329,6 @@ func (r *RequestConn) await(ctx context.Context, c *pendingCall, alone bool) err
 	return c.err
 }
 
-// putBack wakes the next caller in the wake chain, and returns c to the pool.
 func (r *RequestConn) putBack(c *pendingCall) {
 	if c.next != nil {
 		c.next.done <- struct{}{}
