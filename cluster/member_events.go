@@ -55,7 +55,6 @@ type change struct {
 	time   time.Time
 }
 
-// subscribe returns a queue that receives all events until unsubscribe is called.
 func (v *view) subscribe() (_ *subscription, unsubscribe func()) {
 	n := v.node
 	sub := new(subscription)
@@ -69,7 +68,7 @@ func (v *view) subscribe() (_ *subscription, unsubscribe func()) {
 	}
 }
 
-// emitLocked logs an event and queues it for every subscriber. Node.mu is held.
+// Node.mu is held.
 func (v *view) emitLocked(kind EventType, r *roster.Record) {
 	n := v.node
 	if n.ended.Load() {
@@ -89,7 +88,6 @@ func (v *view) emitLocked(kind EventType, r *roster.Record) {
 	}
 }
 
-// next dequeues the oldest event. If the queue is empty, it waits until ctx is done or done is closed.
 func (s *subscription) next(ctx context.Context, done <-chan struct{}) (Event, bool) {
 	s.mu.Lock()
 	s.queued.Await(&s.mu, ctx.Done(), done, func() bool { return len(s.queue) > 0 })
@@ -168,7 +166,7 @@ func (v *view) noteRecord(r *roster.Record) {
 
 func (v *view) isAlone() bool { return v.alive.Load() < 2 }
 
-// countMembersLocked updates the atomic counts from the table. Node.mu is held.
+// Node.mu is held.
 func (v *view) countMembersLocked() {
 	v.members.Store(int64(max(v.node.table.Gossiping(), 1)))
 	wasAlone := v.isAlone()

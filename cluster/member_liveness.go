@@ -110,7 +110,7 @@ func (l *liveness) checkOrFailLocked(key string) {
 // hasCapacityLocked reports whether another candidate can be checked. Node.mu is held.
 func (l *liveness) hasCapacityLocked() bool { return len(l.checks) < l.node.settings.MaxMembers }
 
-// stopLocked stops any liveness checks of an instance. Node.mu is held.
+// Node.mu is held.
 func (l *liveness) stopLocked(r *roster.Record) {
 	for _, key := range []checkKey{{r.Name, true}, {r.Name, false}} {
 		if c, ok := l.checks[key]; ok && c.Key == r.Key {

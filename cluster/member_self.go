@@ -42,13 +42,13 @@ func newPublisher(n *Node) *publisher {
 	return &publisher{node: n, metadata: n.settings.metadata, publishing: make(chan struct{}, 1)}
 }
 
-// signedWithLocked returns the certificate that the record is signed with, or nil. Node.mu is held.
+// Node.mu is held.
 func (p *publisher) signedWithLocked() []byte { return p.signer }
 
 // furtherServicesLocked returns the services that are not in the metadata. Node.mu is held.
 func (p *publisher) furtherServicesLocked() servicesync.Own { return p.own }
 
-// serviceCountLocked returns the total number of services. Node.mu is held.
+// Node.mu is held.
 func (p *publisher) serviceCountLocked() int { return len(p.metadata.Services) + p.own.Len() }
 
 // publishBurst is how many consecutive changes are published immediately. Later ones are batched, one batch per
@@ -109,7 +109,7 @@ func (p *publisher) refreshRecordLocked() error { return p.fitLocked(func(*codec
 
 func overLimit(err error) bool { return errors.As(err, new(*codec.LimitError)) }
 
-// setLocked changes the metadata, and stores this node's new record. Node.mu is held.
+// Node.mu is held.
 func (p *publisher) setLocked(change func(*codec.Metadata)) error {
 	return p.setWithLocked(p.own, change)
 }
@@ -239,7 +239,6 @@ func (p *publisher) isPublished() bool {
 	return bytes.Equal(*p.published.Load(), p.node.record(p.node.key).Raw)
 }
 
-// flushLater calls flush after publishGap, unless such a call is pending.
 func (p *publisher) flushLater() {
 	n := p.node
 	if !p.flushPending.Swap(true) {

@@ -276,7 +276,6 @@ func (n *Node) declareLeft(key string) {
 	n.transport.Inject(wire.Message(wire.KindDead, "Incarnation", uint32(1<<30), "Node", key, "From", key))
 }
 
-// expire removes the members that departed long ago, and the revoked ones.
 func (n *Node) expire() {
 	n.verifier.unlistRevoked()
 	n.joiner.expireAbsent()
@@ -319,7 +318,6 @@ func (n *Node) findOrRevokedLocked(name string) *roster.Record {
 	return nil
 }
 
-// collect calls an iterator method of n.table under the read lock, and returns its records.
 func (n *Node) collect(records func() iter.Seq[*roster.Record]) []*roster.Record {
 	n.mu.RLock()
 	defer n.mu.RUnlock()
@@ -357,7 +355,7 @@ func (n *Node) current(name string) *roster.Record {
 	return n.table.Current(name)
 }
 
-// isReplacedLocked reports whether a newer instance of the name is alive. n.mu is held.
+// n.mu is held.
 func (n *Node) isReplacedLocked(r *roster.Record) bool {
 	current := n.table.Current(r.Name)
 	return current.Alive() && current.Key != r.Key && current.Supersedes(r)
