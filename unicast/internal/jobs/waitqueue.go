@@ -130,7 +130,6 @@ func (l *waitQueue) isSmallLocked() bool {
 	})
 }
 
-// wantLocked returns how many slots to ask for.
 func (l *waitQueue) wantLocked(now time.Time) uint8 {
 	want, bytes := 0, 0
 	for _, w := range l.views {
@@ -234,7 +233,6 @@ func (s *Sender) assignGrantedLocked(l *waitQueue, asker *memberView, slots int,
 		if len(l.views) == 1 {
 			slots -= q.assignWaitingLocked(w, slots, l.ticket, false, now)
 		} else {
-			// Queues that share a ticket get one slot at a time.
 			slots -= q.assignWaitingLocked(w, 1, l.ticket, false, now)
 			q.scheduleLocked(now)
 		}
@@ -246,7 +244,6 @@ func (s *Sender) assignGrantedLocked(l *waitQueue, asker *memberView, slots int,
 	}
 }
 
-// nextInTurnLocked returns the view of the Queue that has waited longest for a slot, or nil.
 func (l *waitQueue) nextInTurnLocked(now time.Time) (next *memberView) {
 	for _, w := range l.views {
 		if (next == nil || w.queue.rank < next.queue.rank) && w.queue.demandLocked(w, now) > 0 {
@@ -274,7 +271,6 @@ func (s *Sender) forgetLocked(l *waitQueue) {
 	l.views = nil
 }
 
-// passQuotaOnLocked reschedules the Queues that are waiting to send a ticket to member, as far as its quota allows.
 func (s *Sender) passQuotaOnLocked(member string, now time.Time) {
 	at := s.quotas[member]
 	for len(at.waiting) > 0 && at.used < s.cfg.Tickets {

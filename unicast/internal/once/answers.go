@@ -75,7 +75,6 @@ func (r *answers) add(seq uint64, a *Answer, lent bool) {
 	if b == nil || kept != nil || b.body != nil || size > cap(b.records)-len(b.records) {
 		b = r.extend(log, limit, size, kept)
 		if b == nil {
-			// The answer cannot be cached, so a duplicate will get StatusForgotten.
 			return
 		}
 	}
@@ -131,7 +130,6 @@ func (r *answers) extend(l *answerLog, limit, size int, body []byte) *block {
 		*old, l.blocks = block{}, l.blocks[1:]
 	}
 	if need == 0 {
-		// The answer alone exceeds the limit.
 		return nil
 	}
 	if b.records == nil {

@@ -11,7 +11,6 @@ import (
 	"github.com/parley-mesh/parley/internal/protocol"
 )
 
-// These limits apply to the remembered idempotency keys and their answers.
 const (
 	keptKeyBytes = 32 << 20
 	keyBytes     = 4 << 10 // overhead counted for each key, in addition to its answer
@@ -94,7 +93,6 @@ func (x *Keys) Finish(one *Keyed, a Answer) {
 	delete(x.running, one.senderKey)
 	switch a.Status {
 	case codec.StatusNoHandler, codec.StatusBusy, codec.StatusClosing:
-		// The message was rejected, so a retry may use its key.
 		delete(x.byBound, one.bound)
 	default:
 		one.bytes += len(a.Text) + cap(a.Body)

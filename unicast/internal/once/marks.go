@@ -21,7 +21,6 @@ func (m *marks) wordOf(seq uint64) *markWord {
 	return &(*page)[position%pageWords]
 }
 
-// reset clears the bits for the 64 numbers that start at 64*word.
 func (m *marks) reset(word uint64) {
 	position := word % windowWords
 	if page := m[position/pageWords]; page != nil {

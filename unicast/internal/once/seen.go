@@ -98,8 +98,8 @@ type Run struct {
 
 	tallied codec.Kind // the kind under which the Tally counts the run; 0 if it is not counted
 	seq     uint64
-	w       *window  // the sender's window
-	next    *Run     // next in the bucket of w.running
+	w       *window // the sender's window
+	next    *Run
 	waiters *Waiters // guarded by w.mu
 }
 
@@ -109,7 +109,6 @@ type Waiters struct {
 	Answer Answer
 }
 
-// Progress is the state of a message, as determined by Begin.
 type Progress uint8
 
 const (
@@ -148,7 +147,6 @@ func (s *Seen) Begin(e *Run, env *codec.Envelope) (Progress, *Waiters, Answer) {
 		return IsNew, nil, Answer{}
 	}
 	if running := w.findLocked(seq); running != nil {
-		// The sender has retried while the original is still being handled.
 		if running.waiters == nil {
 			running.waiters = &Waiters{Done: make(chan struct{})}
 		}
@@ -213,7 +211,6 @@ func (s *Seen) Cancel(from string, id codec.ID) (running bool) {
 	return e != nil
 }
 
-// Tally returns the totals for all senders.
 func (s *Seen) Tally() (sum Tally) {
 	for i := range s.shards {
 		s.shards[i].mu.Lock()
@@ -275,7 +272,6 @@ func keyOf(from string, id codec.ID) windowKey {
 // this much.
 const MaxTransit = 5 * time.Second
 
-// Start sets the time at which s began recording messages.
 func (s *Seen) Start(now time.Time) { s.opened = now }
 
 // First records the ID of a push, and reports whether it has not been seen recently.
@@ -323,7 +319,6 @@ func (s *Seen) of(key windowKey) *window {
 	return w
 }
 
-// evictLocked evicts an eighth of the windows.
 func (s *Seen) evictLocked() {
 	for i := range s.shards {
 		if w := s.shards[i].latest.Swap(nil); w != nil {

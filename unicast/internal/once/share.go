@@ -7,7 +7,6 @@ import (
 	"time"
 )
 
-// A share describes a cache entry for eviction: its sender, its last use and its size.
 type share struct {
 	from string
 	used time.Time

@@ -14,7 +14,6 @@ import (
 	"github.com/parley-mesh/parley/sp"
 )
 
-// A stage is the progress of a dial attempt.
 type stage uint8
 
 const (
@@ -187,7 +186,6 @@ func (a *attempt) reportDial(isOverdue bool) (final bool) {
 	stage, err, intermediaryErr := a.stage, a.directErr, a.intermediaryErr
 	a.mu.Unlock()
 	if stage == connected || err == nil && !isOverdue {
-		// The handshake has started, or the direct path has neither failed nor timed out.
 		return false
 	}
 	l := a.link
@@ -201,7 +199,6 @@ func (a *attempt) reportDial(isOverdue bool) (final bool) {
 	return final
 }
 
-// reportStall records a failure and returns true if the overdue attempt is stuck in its handshake.
 func (a *attempt) reportStall() bool {
 	a.mu.Lock()
 	stalls := a.stage == connected
