@@ -103,7 +103,6 @@ func (p *pipe) fail(err error) error {
 	return err
 }
 
-// closeCause returns the reason why the pipe closed, which is ErrClosed after a local Close.
 func (p *pipe) closeCause() error {
 	if err := p.cause.Load(); err != nil {
 		return *err
@@ -119,7 +118,6 @@ func (p *pipe) rtt() time.Duration {
 	return cmp.Or(progress.MinRoundTrip, p.peer.handshakeRTT)
 }
 
-// lingerTime is how long a graceful close waits for the peer.
 const lingerTime = time.Second
 
 // Close closes the connection and waits for the writer to exit. Data that was already written still reaches the peer.
@@ -142,7 +140,6 @@ func (p *pipe) Close() error {
 	return nil
 }
 
-// abort closes the pipe with the cause err, unless it already has a cause.
 func (p *pipe) abort(err error) {
 	_ = p.fail(err)
 	_ = p.Close()

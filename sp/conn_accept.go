@@ -191,7 +191,6 @@ func (l *listener) handshake(conn net.Conn) (_ *pipe, err error) {
 // errRejected is returned for a handshake whose rejection has already been counted and logged.
 var errRejected = errors.New("rejected")
 
-// admit calls takeSlot unless the role's connection limit is reached. It counts and logs a rejection.
 func (l *listener) admit(conn net.Conn, name string, takeSlot func() error) bool {
 	err := l.set.full()
 	if err == nil {
@@ -214,7 +213,6 @@ func (set *settings) reportRejection(peer net.Addr, name string, reason error) {
 	set.log.Warn("sp: connection rejected", "peer", peer, "name", name, "reason", reason.Error())
 }
 
-// endHandshake releases the handshake's slot, and counts and logs a failure.
 func (l *listener) endHandshake(conn net.Conn, err error) {
 	l.slots.EndHandshake(conn.RemoteAddr())
 	who, unnamed := errors.AsType[*unidentified](err)
@@ -236,7 +234,6 @@ func (l *listener) endHandshake(conn net.Conn, err error) {
 	}
 }
 
-// isUsed reports whether a peer is connected or in the handshake.
 func (l *listener) isUsed() bool {
 	pipes, pending := l.slots.Count()
 	return pipes+pending > 0

@@ -48,10 +48,8 @@ type unidentified struct{ err error }
 func (e *unidentified) Error() string   { return "peer rejected: " + e.err.Error() }
 func (e *unidentified) Unwrap() []error { return []error{ErrIdentity, e.err} }
 
-// namesPeers reports whether peers are authenticated, and so have names.
 func (set *settings) namesPeers() bool { return set.Identify != nil || set.Identity != nil }
 
-// authenticate identifies the peer and checks the policy. It must finish before deadline.
 func (set *settings) authenticate(ctx context.Context, conn net.Conn, state *tls.ConnectionState, dialed bool, deadline time.Time) (peerInfo, error) {
 	peer := peerInfo{tls: state}
 	if set.followed != "" {
@@ -88,7 +86,6 @@ func (set *settings) authenticate(ctx context.Context, conn net.Conn, state *tls
 	return peer, nil
 }
 
-// callIdentify calls Config.Identify. A panic rejects the peer.
 func (set *settings) callIdentify(ctx context.Context, c ConnInfo) (name string, err error) {
 	defer func() {
 		if value := recover(); value != nil {
@@ -118,11 +115,8 @@ func (cfg Config) withNodeOf(dir Directory) (Config, error) {
 	return cfg, err
 }
 
-// errForbidden means that the policy does not allow a peer to connect to an offered name, or to offer a followed one.
 var errForbidden = errors.New("the policy does not allow it")
 
-// checkPolicy returns an error unless the peer may use the offered name, or may offer the followed
-// one.
 func (set *settings) checkPolicy(p *identity.Peer) error {
 	switch {
 	case set.offered != "" && !set.Identity.Allows(p, "sp", set.offered):

@@ -49,7 +49,7 @@ func (set *settings) dialConn(ctx context.Context, addr address) (conn net.Conn,
 	return conn, roundTrip, nil
 }
 
-// dialedPipe performs the handshake on a dialed connection, and returns a pipe for it. It closes conn on failure.
+// dialedPipe closes conn on failure.
 func (set *settings) dialedPipe(ctx context.Context, conn net.Conn, hostport string, roundTrip time.Duration) (*pipe, error) {
 	var own *x509.Certificate
 	if set.Identity != nil {
@@ -133,11 +133,8 @@ func (set *settings) handshake(ctx context.Context, conn net.Conn, hostport stri
 	return conn, peer, err
 }
 
-// errDialRejected means that the listener closed the connection during the handshake.
 var errDialRejected = fmt.Errorf("%w during the handshake: the peer rejects this connection or is closing; see its log", wire.ErrPeerClosed)
 
-// dialError converts the error from a dial. It returns the cause of ctx if ctx is done, and the error timeout if
-// another deadline has expired.
 func dialError(ctx context.Context, err, timeout error) error {
 	if t, ok := ctx.Deadline(); ok && !time.Now().Before(t) {
 		<-ctx.Done() // package net may notice a moment earlier than the context
