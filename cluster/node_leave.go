@@ -47,7 +47,6 @@ func (n *Node) Leave(ctx context.Context) error {
 	return cmp.Or(unconfirmed, n.depart(ctx, goodbyeTime))
 }
 
-// depart announces the node's departure and closes it.
 func (n *Node) depart(ctx context.Context, goodbyeTime time.Duration) error {
 	if !n.stop(ErrClosed) {
 		// The node is already stopping, and the caller that stopped it will tear it down.

@@ -128,7 +128,7 @@ func (re *reachability) start(guess string) {
 	}
 }
 
-// whyLeafLocked returns why this node is a leaf, if it is one. Node.mu is held.
+// Node.mu is held.
 func (re *reachability) whyLeafLocked() string { return re.reason }
 
 // moveCountLocked returns how many times the address of this node or its router has changed. Node.mu is held.
@@ -152,12 +152,11 @@ func (re *reachability) needsCheck() bool {
 	return re.needsCheckLocked()
 }
 
-// needsCheckLocked is like needsCheck. Node.mu is held.
+// Node.mu is held.
 func (re *reachability) needsCheckLocked() bool {
 	return re.state == moved || re.state == unchecked && re.node.view.isAlone()
 }
 
-// isUnchecked reports whether this node is a member that no prober has reached at its current address.
 func (re *reachability) isUnchecked() bool {
 	re.node.mu.RLock()
 	defer re.node.mu.RUnlock()
@@ -228,7 +227,7 @@ func (re *reachability) accept(report *proberReport) error {
 	return re.node.publisher.update("sign the mapped address", func() error { return re.acceptLocked(report) })
 }
 
-// acceptLocked applies a successful dial-back report. Node.mu is held.
+// Node.mu is held.
 func (re *reachability) acceptLocked(report *proberReport) error {
 	if re.state.isLeaf() || report.Addr.Addr() != re.own.local {
 		return nil // another report or a move has made this one obsolete

@@ -146,7 +146,6 @@ const repeatedProofs = 8
 // secondOpinions is the maximum number of other probers that are asked to confirm a mapping.
 const secondOpinions = 3
 
-// mayMap reports whether this node may sign an address that probers discover.
 func (re *reachability) mayMap() bool {
 	s := re.node.settings
 	return s.advertise.Host == "" && !s.Observer && !re.addresses().local.IsLoopback()
@@ -199,15 +198,12 @@ func (re *reachability) searchMapping(ctx context.Context, addr netip.AddrPort, 
 	return re.corroborate(ctx, m)
 }
 
-// isClaimed reports whether another live member has signed ip with this node's port.
 func (re *reachability) isClaimed(ip netip.Addr) bool {
 	return slices.ContainsFunc(re.node.gossipers(), func(r *roster.Record) bool {
 		return r.Alive() && r.Name != re.node.name && slices.Contains(r.Addrs(), re.withPort(ip))
 	})
 }
 
-// alwaysArrives asks the prober at addr to dial ip repeatedProofs times, and reports whether every dial reached this
-// node.
 func (re *reachability) alwaysArrives(ctx context.Context, addr netip.AddrPort, ip netip.Addr) bool {
 	var arrived atomic.Int64
 	var checks sync.WaitGroup

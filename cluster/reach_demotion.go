@@ -33,7 +33,6 @@ const (
 	outsideRecheck = 2 * time.Minute  // interval between checks of a member that gets inbound streams from its neighbors
 )
 
-// errLeavesDepend explains why a member that probers cannot dial remains a member.
 var errLeavesDepend = errors.New("the node remains a full member, because leaves depend on it and no second member has tried to dial it")
 
 // watchInbound requests dial-backs whenever no node has dialed this one for a while.
@@ -61,8 +60,6 @@ func (re *reachability) watchInbound() {
 	}
 }
 
-// missesDialBack asks one prober to dial back, and reports whether that failed. It returns false if there is no
-// prober.
 func (re *reachability) missesDialBack() bool {
 	probers := re.probers()
 	if len(probers) == 0 {
