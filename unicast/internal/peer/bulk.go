@@ -62,7 +62,6 @@ func (l *Link) NoteReply(topic string, size int) {
 	if size > largeCall {
 		l.peer.largeReplies.Or(topicBit(topic))
 	} else if l.IsBulk() {
-		// The replies have become small, so the topic may return to the main connection.
 		l.peer.largeReplies.And(^topicBit(topic))
 	}
 }
@@ -126,7 +125,6 @@ func (l *Link) AwaitBulk(ctx context.Context, class Class, spare int) {
 	}
 }
 
-// MayGetBulk reports whether a bulk connection of the class to the peer of l exists or may be dialed.
 func (l *Link) MayGetBulk(class Class) bool {
 	p, n := l.pool, l.peer
 	p.mu.RLock()

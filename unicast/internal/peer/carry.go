@@ -171,7 +171,6 @@ func (p *Pool) redialForCarried(n *peer) {
 	defer p.mu.Unlock()
 	c := n.carried
 	if c == nil || c.guarded {
-		// There are no carried pushes, or another goroutine is already handling them.
 		return
 	}
 	c.guarded = true
@@ -220,7 +219,7 @@ func IsGone(cause error) bool {
 	return errors.Is(cause, ErrReplaced) || errors.As(cause, new(goneError))
 }
 
-// loseCarriedLocked counts and logs the carried pushes of n as lost. p.mu is held.
+// p.mu is held.
 func (p *Pool) loseCarriedLocked(n *peer, cause error) {
 	c := n.carried
 	unconfirmed := c.dropRepeats() // these may have arrived, so they do not count as lost

@@ -82,7 +82,6 @@ func (l *Link) dial(after []*Link) (connection, error) {
 	scheduleNext := func() { nextDial = time.After(min(time.Until(l.schedule().next), redialMax)) }
 	switch s := l.schedule(); {
 	case !s.isOverloaded:
-		// Unless the peer is overloaded, a new link ignores the backoff of earlier links.
 		l.resetSchedule()
 		all.start()
 	case time.Now().Before(s.next):
@@ -113,7 +112,6 @@ func (l *Link) dial(after []*Link) (connection, error) {
 	}
 }
 
-// stalls returns the number of consecutive links that wrote none of the carried pushes.
 func (l *Link) stalls() int {
 	l.pool.mu.RLock()
 	defer l.pool.mu.RUnlock()

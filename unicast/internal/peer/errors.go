@@ -38,7 +38,6 @@ type Failure struct {
 	Err error
 }
 
-// NodeFailed reports whether an error from Directory.Lookup means that the node is dead.
 func NodeFailed(err error) bool {
 	var dead wiring.FailedNode
 	return errors.As(err, &dead) && dead.NodeFailed()
@@ -76,8 +75,6 @@ func Busy(ctx context.Context, limit int, what string) error {
 	return fmt.Errorf("%w: %d %s: %w", ErrBusy, limit, what, await.Cause(ctx))
 }
 
-// TooManyCalls returns the error for a call that gave up waiting at the limit of calls in flight. cause is why it gave
-// up.
 func TooManyCalls(calls int, cause error) error {
 	return fmt.Errorf("%w: %d requests in flight, which is the current limit per peer (Config.InFlight): %w", ErrBusy, calls, cause)
 }

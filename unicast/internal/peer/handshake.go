@@ -125,7 +125,6 @@ func (p *Pool) probe(ctx context.Context, h handshake) (path, error) {
 	return d.path, d.err
 }
 
-// ProbeDirectly tests a direct connection to the endpoint ep for calls on node, and returns any error.
 func (p *Pool) ProbeDirectly(ctx context.Context, node string, ep codec.Endpoint) error {
 	_, err := p.probe(ctx, handshake{kind: Calls, node: node, ep: ep, options: underlay.DialOptions{DirectOnly: true}})
 	return err

@@ -73,7 +73,7 @@ type Link struct {
 	openedAt  time.Time
 }
 
-// newLinkLocked returns a new link to n. Pool.mu is held.
+// Pool.mu is held.
 func newLinkLocked(p *Pool, n *peer, kind Kind, ep codec.Endpoint) *Link {
 	l := &Link{
 		Endpoint: ep, pool: p, peer: n, kind: kind,
@@ -110,7 +110,6 @@ func isDone(conn connection) bool {
 
 func (l *Link) isOpen() bool { return l.open.Load() }
 
-// IsRetired reports whether l admits no new users.
 func (l *Link) IsRetired() bool { return l.users.IsClosed() }
 
 func (l *Link) Err() error { return context.Cause(l.ctx) }
@@ -140,7 +139,6 @@ func (l *Link) run(after []*Link) {
 	}
 }
 
-// admitUsers marks l as open, and starts its background checks.
 func (l *Link) admitUsers() {
 	p, n := l.pool, l.peer
 	p.mu.Lock()
@@ -194,7 +192,6 @@ func (l *Link) serve(conn connection) error {
 		case <-idle.C:
 			checks++
 			if l.used.Load() >= epoch || !l.idle() || l.isKeptForStreams() {
-				// The link was used since the last check, or is still needed.
 				checks = 0
 			}
 			epoch = p.epoch.Add(1)
@@ -225,7 +222,6 @@ func (l *Link) drain(conn connection) (broke bool) {
 		}
 	}
 	if isDone(conn) || l.out == nil || l.ctx.Err() != nil {
-		// The connection has broken, does not carry pushes, or was aborted, so there is nothing to wait for.
 		return isDone(conn)
 	}
 	ctx, cancel := context.WithCancel(l.ctx)
@@ -257,7 +253,6 @@ func (l *Link) finish() {
 	if l.out != nil {
 		p.closed.addPushed(l)
 	}
-	// An evicted link has already been deducted from the connection count.
 	if !l.evicted {
 		p.used--
 	}
@@ -295,7 +290,6 @@ func (l *Link) replace(grace time.Duration) {
 	defer stop()
 	<-moving.Done()
 	if l.ctx.Err() == nil {
-		// The grace period has expired, and the link is still open.
 		l.Retire(sp.ErrConnectionLost)
 	}
 }
@@ -316,7 +310,6 @@ func (l *Link) retireIfIdle() {
 	}
 }
 
-// idle reports whether l is open, and has neither users nor queued or unconfirmed pushes.
 func (l *Link) idle() bool {
 	if !l.isOpen() || l.users.Count() > 0 {
 		return false
