@@ -165,7 +165,6 @@ func (re *reachability) sendCheck(ctx context.Context, member netip.AddrPort, ch
 	return v, context.Cause(ctx)
 }
 
-// awaitArrival reports whether a dial-back connection arrives within d, and closes that connection.
 func awaitArrival(ctx context.Context, arrived <-chan net.Conn, d time.Duration) bool {
 	mlnet.ExtendDeadline(ctx, 2*d)
 	select {
@@ -305,7 +304,6 @@ type prober struct {
 	scope scope
 }
 
-// probers returns all probers in random order.
 func (re *reachability) probers() (all []prober) {
 	n := re.node
 	local := re.addresses().local
@@ -372,7 +370,6 @@ func (re *reachability) examine(ctx context.Context, addr netip.AddrPort) (*prob
 	}
 }
 
-// dialBackTimeout returns how long a prober may take to reach this node.
 func (re *reachability) dialBackTimeout() time.Duration {
 	if re.whyNoLeaf() != nil {
 		return longDialBack

@@ -33,8 +33,6 @@ const (
 	moveRepeats   = 30
 )
 
-// watchAddress calls next after each awaitPoll, and switches the node to the returned address if it has changed. It
-// stops when awaitPoll returns false.
 func (re *reachability) watchAddress(awaitPoll func() bool, next func(present netip.Addr) netip.Addr) {
 	stopCheck := func() {}
 	for awaitPoll() {
@@ -63,7 +61,6 @@ func (re *reachability) watchHost(firstGuess string) {
 	})
 }
 
-// guessAgain returns the host address that the node should currently advertise.
 func (re *reachability) guessAgain(present netip.Addr, firstGuess string) netip.Addr {
 	n := re.node
 	ip, guess := seeds.AdvertiseAddr(n.transport.Network, n.transport.Bound.Addr())

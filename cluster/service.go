@@ -99,7 +99,6 @@ func (n *Node) SharePort(port uint16) (stop func()) { return n.dialer.shareForei
 // anyHost allows all hosts, so that this node never filters out its own services.
 var anyHost = &roster.Hosts{Any: true}
 
-// atOwnAddress replaces the host 0.0.0.0 or [::] in endpoint with this node's address.
 func (p *publisher) atOwnAddress(endpoint string) string {
 	n := p.node
 	// Services are stored with the initial address, which readers replace with the current one.
@@ -130,7 +129,7 @@ func (p *publisher) offerLocked(service, endpoint string) error {
 	return p.changeOwnLocked(codec.Service{Name: service, Endpoint: endpoint})
 }
 
-// retractLocked removes a service. Node.mu is held.
+// Node.mu is held.
 func (p *publisher) retractLocked(service string) error {
 	if p.own.Get(service) != "" {
 		return p.changeOwnLocked(codec.Service{Name: service})
@@ -181,7 +180,6 @@ func (p *publisher) fitsMetadataLocked(service, endpoint string) bool {
 	return all >= 0 && withSlash >= 0
 }
 
-// keyAlone is the warning for a node that offers services beyond loopback with a gossip key and no identity.
 var keyAlone = identity.Warning{
 	Problem: "a gossip key protects only the member list, so messages are neither authenticated nor encrypted",
 	Detail:  "any host that can reach this node can send messages under any name; " + adviceIdentity,
@@ -200,5 +198,4 @@ func (p *publisher) warnOfKeyAlone() {
 	}
 }
 
-// hasOfferedOpenly reports whether warnOfKeyAlone has warned.
 func (p *publisher) hasOfferedOpenly() bool { return p.offeredOpenly.Load() }

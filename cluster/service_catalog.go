@@ -312,8 +312,7 @@ type providerWatcher struct {
 	await.Notifier
 }
 
-// updateWatchersLocked wakes the watchers that are affected by r becoming the current record for name. Node.mu is
-// held.
+// Node.mu is held.
 func (c *catalog) updateWatchersLocked(name string, r *roster.Record) {
 	for w := range c.watchers {
 		if c.updateWatcherLocked(w, name, r) {
@@ -349,7 +348,6 @@ func (c *catalog) updateWatcherLocked(w *providerWatcher, name string, r *roster
 	return true
 }
 
-// watch notifies w whenever the providers change, until stop is called.
 func (c *catalog) watch(w *providerWatcher) (stop func()) {
 	n := c.node
 	n.mu.Lock()
