@@ -31,7 +31,6 @@ func (p *pipe) progressAndEnd() (_ Progress, end uint64) {
 // because the link is slow or down. The remainder may still arrive, and the request may still be handled.
 var ErrInTransit = errors.New("still in transit")
 
-// withTransit adds ErrInTransit to err if a large request timed out before it was fully transferred.
 func (r *RequestConn) withTransit(err error, c *pendingCall, size int) error {
 	if size <= stream.InPlace || !errors.Is(err, context.DeadlineExceeded) {
 		return err
@@ -68,7 +67,6 @@ type sampler struct {
 	last    sample
 }
 
-// A sample is a snapshot of a connection's progress.
 type sample struct {
 	acknowledged uint64
 	replies      uint64 // number of replies that were completely read

@@ -79,7 +79,6 @@ func isCluster(dir Directory) bool {
 	return resolveDeps(dir).node != nil || access.IsCluster(dir)
 }
 
-// run follows the providers until f.ctx is done or the Directory is closed.
 func (f *following) run() {
 	defer func() { stop(f.warning) }()
 	known := providers{}
@@ -95,7 +94,6 @@ func (f *following) run() {
 	f.markListed() // unblocks waiters even if the Directory yielded nothing
 }
 
-// noProviderDelay is how long a followed name may have no provider before a warning is logged.
 const noProviderDelay = 10 * time.Second
 
 // warnWhileUnoffered logs one warning for each long period without a provider. Otherwise, a call without a deadline
@@ -139,7 +137,6 @@ type provider struct {
 	drop func()
 }
 
-// reconcile drops the providers that are gone or have moved, and dials the new ones.
 func (known providers) reconcile(wanted map[string]codec.Endpoint, dial func(string, codec.Endpoint) (drop func())) {
 	for node, p := range known {
 		if at, ok := wanted[node]; !ok || at != p.at {
@@ -225,7 +222,6 @@ func (s *Socket) Offer(dir Directory, name string) (bound string, err error) {
 
 func portOf(url string) string { return url[strings.LastIndexByte(url, ':'):] }
 
-// withdraw withdraws the offers of the listeners returned by which(), and reports whether there were any.
 func (s *Socket) withdraw(which func() []*listener) (offered bool) {
 	var err error
 	s.endpoints.Lock()

@@ -83,7 +83,6 @@ func (e *DrainError) Error() string {
 // Unwrap returns Err.
 func (e *DrainError) Unwrap() error { return e.Err }
 
-// callError wraps err with the address and the operation, such as "push to".
 func callError(op, url string, err error) error {
 	return &wiring.SocketError{Op: op + " " + url, Err: err}
 }

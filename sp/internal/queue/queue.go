@@ -46,13 +46,11 @@ func (l *Queue[T]) Await(w *Waiter[T], mu *sync.Mutex, deadline time.Time, stop1
 	return i < 0
 }
 
-// Grant wakes and removes the first waiter.
 func (l *Queue[T]) Grant() {
 	close((*l)[0].granted)
 	*l = slices.Delete(*l, 0, 1)
 }
 
-// Wait blocks until ctx is done, done is closed or limit has passed.
 func Wait(ctx context.Context, done <-chan struct{}, limit time.Duration) {
 	select {
 	case <-ctx.Done():

@@ -24,7 +24,6 @@ type hold struct {
 	closing chan struct{} // closed when the connection is closed
 }
 
-// awaitPermit blocks until the permit is valid, the peer is rejected, or the wait is interrupted.
 func (h hold) awaitPermit(interrupts <-chan struct{}) error {
 	for {
 		retry, err := h.permit.Renew()
@@ -56,7 +55,6 @@ func (r *Reader) release() error {
 	}
 }
 
-// release waits until the permit allows writing.
 func (w *Writer) release() error {
 	err := w.sealer.conn.awaitPermit(nil)
 	w.mu.Lock()

@@ -12,7 +12,6 @@ const ChunkSize = 64 << 10
 // it is written from the caller's memory, and read into a separate buffer.
 const InPlace = 16 << 10
 
-// Chunk is a pooled buffer.
 type Chunk [ChunkSize]byte
 
 // chunks pools the unused chunks. A connection holds chunks only while data is in transit, so an idle one uses none.
@@ -33,7 +32,6 @@ const (
 
 var bodies [bodyClasses]sync.Pool
 
-// bodyClass returns the smallest size class that holds n bytes.
 func bodyClass(n int) int { return bits.Len(uint(max(0, n-bodyHeaderSpace-1)) / ChunkSize) }
 
 func bodySize(class int) int { return ChunkSize<<class + bodyHeaderSpace }

@@ -24,7 +24,6 @@ func (w *Writer) fitsLocked(size int) bool {
 	return queued == 0 || queued+size <= w.allowed || w.growLocked(queued+size)
 }
 
-// growLocked acquires memory for a queue of total bytes, and reports whether the limit and the budget allowed that.
 func (w *Writer) growLocked(total int) bool {
 	if total > w.limit || w.err != nil {
 		return false

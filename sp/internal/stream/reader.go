@@ -184,7 +184,6 @@ func (r *Reader) Split() (left *Chunk) {
 	return left
 }
 
-// beginLarge starts reading a message of n bytes into a separate buffer.
 func (r *Reader) beginLarge(n int) {
 	if r.large != nil && cap(r.large.b) < n {
 		putBody(r.large)
