@@ -47,7 +47,7 @@ const (
 	suspectTime     = 250 * time.Millisecond // how long a link may stay silent when calls on it time out
 )
 
-// startMonitorLocked starts the monitor for n unless it is already running. p.mu is held.
+// p.mu is held.
 func (p *Pool) startMonitorLocked(n *peer) {
 	if n.stopMonitor == nil {
 		m := &monitor{Pool: p, peer: n, since: time.Now()}

@@ -47,7 +47,6 @@ func (k Kind) endpoint() Kind {
 
 func (k Kind) service() string { return [...]string{ServiceCalls, ServicePushes}[k.endpoint()] }
 
-// peer holds the state for one remote node.
 type peer struct {
 	name    string
 	current [kinds]*Link // the links that accept new users, indexed by Kind
@@ -87,7 +86,6 @@ func (p *Pool) peerLocked(node string) *peer {
 	return n
 }
 
-// lastReadLocked returns the latest time at which an open connection for calls was established or received data.
 func (n *peer) lastReadLocked() (last time.Time) {
 	for _, l := range n.links {
 		if l.isOpen() && l.Conn != nil && l.Conn.LastRead().After(last) {
@@ -139,7 +137,7 @@ func (p *Pool) updatePresence(set map[string]codec.Endpoint) {
 	p.changed.Notify()
 }
 
-// noteGoneLocked records the time at which a previously called node went missing from the Directory. Pool.mu is held.
+// Pool.mu is held.
 func (n *peer) noteGoneLocked() {
 	if n.called && n.gone.IsZero() {
 		n.gone = time.Now()
@@ -175,7 +173,6 @@ func (p *Pool) GoneSince(node string, err error) (time.Time, bool) {
 	return n.gone, !n.gone.IsZero()
 }
 
-// reconcile retires l if the Directory no longer lists its endpoint, or lists its relay as failed.
 func (l *Link) reconcile() {
 	ep, err := l.pool.Directory.Lookup(l.peer.name, l.kind.service())
 	switch {
@@ -193,7 +190,6 @@ func (l *Link) reconcile() {
 	}
 }
 
-// restarted returns ErrReplaced if the endpoints belong to different instances.
 func restarted(from, to codec.Endpoint) error {
 	if from.Instance != to.Instance {
 		return ErrReplaced

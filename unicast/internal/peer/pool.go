@@ -19,7 +19,6 @@ import (
 	"github.com/parley-mesh/parley/sp"
 )
 
-// Directory is the subset of unicast.Directory that a Pool uses.
 type Directory interface {
 	Name() string
 	Lookup(node, service string) (codec.Endpoint, error)
@@ -115,7 +114,7 @@ func (p *Pool) Warn(msg string, args ...any) {
 type WaitPolicy uint8
 
 const (
-	UntilOpen WaitPolicy = iota // keep waiting after failed dials, unless authentication fails
+	UntilOpen WaitPolicy = iota // keep waiting after failed dials, unless authentication fails or the peer is at its connection limit
 	NextDial                    // wait until the next dial fails
 	FirstDial                   // like NextDial, but do not wait if a dial has already failed; only for Calls
 )
@@ -296,5 +295,4 @@ func (p *Pool) Closing() <-chan struct{} { return p.ctx.Done() }
 
 func (p *Pool) IsClosing() bool { return p.ctx.Err() != nil }
 
-// FlushLog waits until the pending warnings have been logged.
 func (p *Pool) FlushLog() { p.logging.Wait() }

@@ -52,7 +52,6 @@ func (l *Link) EnterRelay(size int) time.Duration {
 	return time.Duration(max(unanswered-largeCall, 0)) * time.Second / slowestRate
 }
 
-// LeaveRelay records the end of a call of size bytes.
 func (l *Link) LeaveRelay(size int) { l.relaying.Add(-int64(size)) }
 
 // whileTransferring returns a context that is canceled once no data has been transferred on l for the given duration,
@@ -143,7 +142,6 @@ func (p *Pool) RoundTrip(node string) time.Duration {
 	p.mu.RLock()
 	defer p.mu.RUnlock()
 	if n := p.peers[node]; n != nil {
-		// No open link has a measurement, so use that of the last dial.
 		return n.lastTrip
 	}
 	return 0
@@ -164,7 +162,6 @@ func (p *Pool) IsFull(node string) bool {
 	})
 }
 
-// TimeFor returns a timeout of the given number of round trips to node, but at least floor.
 func (p *Pool) TimeFor(node string, roundTrips int, floor time.Duration) time.Duration {
 	return max(floor, time.Duration(roundTrips)*p.RoundTrip(node))
 }

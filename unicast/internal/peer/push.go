@@ -18,7 +18,6 @@ const (
 	shortNumbers = 1 << 62
 )
 
-// topics holds the targets of one link.
 type topics struct {
 	whole atomic.Uint64 // number of pushes sent while the peer's protocol level was unknown
 
@@ -82,7 +81,6 @@ func (l *Link) queue(ctx context.Context, head, body []byte) error {
 	return l.out.Send(ctx, head, body)
 }
 
-// An Encoder holds a reusable buffer for envelope headers.
 type Encoder struct {
 	Head   []byte
 	writer codec.HeadWriter
@@ -104,7 +102,6 @@ func (l *Link) shortTarget(env *codec.Envelope) *Target {
 		}
 	}
 	if level < protocol.LevelHeaders || !env.Headers.IsZero() || protocol.IsReserved(env.Topic) {
-		// The peer is not known to support short frames, or a short frame cannot represent this envelope.
 		return nil
 	}
 	s.mu.Lock()

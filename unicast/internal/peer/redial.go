@@ -81,8 +81,7 @@ func (a *attempt) suggestsOverload(err error) bool {
 	return isReported || isConnected || a.link.maxRedialDelay() > redialMax && a.link.pool.fleet.CheckUplink()
 }
 
-// postpone schedules the next dial after a failed or overdue attempt. It uses the longer backoff for overloaded peers
-// if the attempt suggests overload, the cluster has many leaves, and the Messenger is not shutting down.
+// postpone schedules the next dial after a failed or overdue attempt.
 func (l *Link) postpone(begun time.Time, suggestsOverload bool) {
 	longest := l.maxRedialDelay()
 	isOverloaded := suggestsOverload && longest > redialMax && !l.pool.draining.Load()
@@ -127,7 +126,6 @@ func (l *Link) trustsOverloadReport() bool {
 	return s.isOverloaded && s.failures%failuresPerRelayTry != 0
 }
 
-// isBackingOff reports whether dials for calls to the peer are being delayed because it is overloaded.
 func (m *monitor) isBackingOff() bool {
 	m.mu.RLock()
 	defer m.mu.RUnlock()
