@@ -63,7 +63,6 @@ func (n *Node) Exit(group string) error {
 	})
 }
 
-// groupName returns the name, without '@', of a group that can be entered.
 func groupName(group string) (string, error) {
 	name := strings.TrimPrefix(group, "@")
 	if strings.Contains(name, "=") {
@@ -154,7 +153,6 @@ func (n *Node) emptyGroupError(group string) error {
 	return e
 }
 
-// similarTargets returns the groups, tags and nodes of which group may be a misspelling.
 func (n *Node) similarTargets(group string) []string {
 	targets := slices.Collect(maps.Keys(n.Groups()))
 	var exact []string // exact matches, such as "@role=web" or the node "web" for "@web"

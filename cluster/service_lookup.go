@@ -88,7 +88,7 @@ func (n *Node) withSuggestions(err error) error {
 	return e
 }
 
-// lookupErrorLocked returns an error unless node is alive and offers all the services. n.mu is held.
+// n.mu is held.
 func (n *Node) lookupErrorLocked(node string, services ...string) error {
 	if !n.demand.needNameLocked(node) {
 		return n.demand.gapLocked(node, false)
@@ -133,7 +133,6 @@ func (n *Node) refusalIfAloneLocked() Refusal {
 	return n.verifier.refusal()
 }
 
-// maxOffers is the maximum number of services that an error lists.
 const maxOffers = 16
 
 func noServiceError(r *roster.Record, service string) *LookupError {

@@ -314,7 +314,7 @@ func (s *sharing) IdleDelay(least time.Duration) time.Duration {
 
 func (s *sharing) Changed() <-chan struct{} { return s.node.view.nextChange() }
 
-// IsJoining implements share.Cluster. It must read Hidden first, because a join is counted before it clears Hidden.
+// IsJoining must read Hidden first, because a join is counted before it clears Hidden.
 func (s *sharing) IsJoining(state string) bool {
 	if s.node.transport.Hidden.Load() {
 		return true
@@ -358,7 +358,7 @@ func (s *sharing) HasLeft(peer share.Peer) bool {
 	return r != nil && r.Status == roster.Left
 }
 
-// peerOf converts r to a share.Peer. It may verify a certificate, so n.mu is not held.
+// peerOf may verify a certificate, so n.mu is not held.
 func (s *sharing) peerOf(r *roster.Record, state string) share.Peer {
 	peer := share.Peer{Name: r.Name, Instance: r.Instance, Epoch: r.Epoch, Leaf: r.Leaf, SavesPower: s.node.homeServer.leafSavesPower(r), Writes: true}
 	if id := s.node.identity; id != nil && !share.IsReserved(state) {

@@ -137,7 +137,7 @@ func (m *Map[V]) Update(key string, change func(old V, ok bool) (V, error)) erro
 	return m.writeLocked(key, value, m.open.replica.Set)
 }
 
-// writeLocked encodes value, applies it with set, and replicates the change. The caller holds the key's lock.
+// The caller holds the key's lock.
 func (m *Map[V]) writeLocked(key string, value V, set func(key string, text []byte) ([]byte, error)) error {
 	return m.open.write("set a key of", func() ([]byte, error) {
 		text, err := json.Marshal(value)
