@@ -7,7 +7,6 @@ import (
 	"github.com/parley-mesh/parley/sp/internal/wire"
 )
 
-// A segment is a contiguous piece of queued data.
 type segment struct {
 	buf    []byte
 	chunk  *Chunk // returned to the pool when the segment has been written
@@ -145,7 +144,6 @@ func (w *Writer) advanceLocked(n int) {
 	w.wakeLocked()
 }
 
-// Pending returns the number and size of the messages that have not been completely written.
 func (w *Writer) Pending() (messages, bytes int) {
 	w.mu.Lock()
 	defer w.mu.Unlock()

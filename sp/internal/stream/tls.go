@@ -101,7 +101,7 @@ type tlsConn struct {
 	finishing sync.WaitGroup // the goroutine started by CloseWrite
 }
 
-// Read implements net.Conn. It returns io.EOF only if the peer sent close_notify.
+// Read returns io.EOF only if the peer sent close_notify.
 func (c *tlsConn) Read(b []byte) (int, error) {
 	n, err := c.Conn.Read(b)
 	switch {

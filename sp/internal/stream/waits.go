@@ -115,7 +115,6 @@ func (w *Writer) Suspend() {
 	w.busy = true
 }
 
-// Resume undoes Suspend.
 func (w *Writer) Resume() {
 	w.mu.Lock()
 	w.busy = false
@@ -163,7 +162,6 @@ func (w *Writer) OfferSmall(head [2]byte, body []byte, counted bool) bool {
 	return true
 }
 
-// Offered returns the number and body size of the counted messages that OfferSmall has queued.
 func (w *Writer) Offered() (messages, bytes uint64) {
 	w.mu.Lock()
 	defer w.mu.Unlock()

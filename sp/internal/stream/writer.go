@@ -84,7 +84,7 @@ type Writer struct {
 	popped       int64 // total number of segments removed
 	callErr      error // error from a system call
 	err          error
-	isShut       bool                // set by StopAccepting
+	isShut       bool
 	claims       queue.Queue[int]    // senders waiting for queue space
 	reserved     int                 // bytes of queue space granted but not yet used
 	rejectedSize int                 // size of the smallest offer that was rejected for lack of space, or 0
@@ -98,7 +98,7 @@ type Writer struct {
 	vector [nonblock.MaxVector][]byte
 	wg     sync.WaitGroup
 
-	offered, offeredBytes uint64 // the totals that Offered returns
+	offered, offeredBytes uint64
 }
 
 // NewWriter returns a writer that queues up to limit bytes. raw may be nil.
@@ -229,7 +229,6 @@ func (w *Writer) Restore(messages [][]byte) {
 
 func (w *Writer) queuedLocked() int { return int(w.accepted - w.written) }
 
-// Offsets returns the offsets of the end of the written data and of the queued data.
 func (w *Writer) Offsets() (written, end uint64) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -343,7 +342,6 @@ func (w *Writer) Close(err error) {
 
 func (w *Writer) Wait() { w.wg.Wait() }
 
-// ErrClosing is returned by Send after StopAccepting.
 var ErrClosing = errors.New("the connection is closing")
 
 // StopAccepting rejects further messages. Queued ones are still written.
