@@ -128,8 +128,7 @@ func (m *openMap) warnOfOtherFiles(own string) {
 	}
 }
 
-// run implements share.Traits.Run. Expiry and file writes use separate goroutines, so that a slow disk does not delay
-// expiry.
+// run uses separate goroutines for expiry and file writes, so that a slow disk does not delay expiry.
 func (m *openMap) run(ctx context.Context, sh *share.Shared) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
@@ -213,7 +212,6 @@ type mapOwners struct {
 	version uint64 // the view version from which names was built
 }
 
-// find implements lww.Roster.
 func (o *mapOwners) find(instance uint64) (name string, listed bool) {
 	o.node.mu.RLock()
 	defer o.node.mu.RUnlock()

@@ -34,7 +34,6 @@ func prepareOutput(dir string) error {
 	return nil
 }
 
-// writeChecksums writes SHA256SUMS for the release in dir, and prints the paths of the release files.
 func writeChecksums(dir string) error {
 	entries, err := os.ReadDir(dir)
 	if err != nil {

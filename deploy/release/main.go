@@ -58,7 +58,6 @@ func release(version, platformList, out string) error {
 	return writeChecksums(out)
 }
 
-// releasePlatform writes the archive of one platform and, for Linux, the packages.
 func releasePlatform(src source, p platform, manual []file, work, out string) error {
 	files, err := contents(src, p, work)
 	if err != nil {
@@ -81,7 +80,6 @@ func releasePlatform(src source, p platform, manual []file, work, out string) er
 
 type platform struct{ os, arch string }
 
-// parsePlatforms reads a list with commas or spaces. An empty list means all platforms.
 func parsePlatforms(list string) ([]platform, error) {
 	names := strings.Fields(strings.ReplaceAll(list, ",", " "))
 	if len(names) == 0 {

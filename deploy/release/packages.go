@@ -57,7 +57,6 @@ func installed(f file, format string) file {
 	return f
 }
 
-// writePackages writes target.deb and target.rpm. It lays out their files in the directory stage.
 func writePackages(target, stage string, src source, p platform, files []file) error {
 	spec, err := os.ReadFile(packageSpec)
 	if err != nil {
