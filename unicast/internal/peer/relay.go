@@ -69,7 +69,6 @@ func (l *Link) probeDirectPath() (path, error) {
 	})
 }
 
-// switchToDirect replaces a spliced link whose peer has become directly reachable.
 func (l *Link) switchToDirect() {
 	l.pool.mu.Lock()
 	l.peer.silent = time.Time{}

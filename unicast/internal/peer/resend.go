@@ -105,7 +105,6 @@ func (b *resendBuffer) send(ctx context.Context, head, body []byte) error {
 	return err
 }
 
-// notQueued returns the error for a push whose context was done, or whose connection closed, while it was waiting.
 func notQueued(ctx context.Context) error {
 	if ctx.Err() != nil {
 		return wiring.Interrupted(sp.ErrNotSent, await.Cause(ctx))
@@ -179,7 +178,6 @@ func (b *resendBuffer) confirmLocked(number uint64) bool {
 	return count > 0
 }
 
-// stop drops all copies, and disables copying.
 func (b *resendBuffer) stop() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -208,7 +206,6 @@ func (b *resendBuffer) state() (some, urgent bool) {
 	return len(b.frames) > 0, b.starved || b.memory.Held() >= b.confirmThreshold
 }
 
-// awaitDue waits until it is time to request a confirmation. It returns false if ctx is done.
 func (b *resendBuffer) awaitDue(ctx context.Context) bool {
 	var aged <-chan time.Time
 	for ctx.Err() == nil {
@@ -229,8 +226,7 @@ func (b *resendBuffer) awaitDue(ctx context.Context) bool {
 	return false
 }
 
-// collectConfirmations requests confirmations and frees the confirmed copies until l is closed. id is the ID of the
-// link's series.
+// id is the ID of the link's series.
 func (l *Link) collectConfirmations(id uint64) {
 	backoff := await.Backoff{Min: time.Millisecond, Max: confirmAfter / 2}
 	for l.resend.awaitDue(l.ctx) {

@@ -20,7 +20,6 @@ func (p *Pool) newSlots() *[Classes]slots.Pool {
 	return pools
 }
 
-// FarRoundTrip implements slots.Path.
 func (l *Link) FarRoundTrip() time.Duration {
 	roundTrip := l.Progress().MinRoundTrip
 	// An older receiver stops reading at Config.InFlight calls, so a larger window would block the other classes.
@@ -30,17 +29,15 @@ func (l *Link) FarRoundTrip() time.Duration {
 	return roundTrip
 }
 
-// HasSpare implements slots.Path. It assumes true if the peer's protocol level is unknown, because Bulk queries the
-// level before it dials.
+// HasSpare assumes true if the peer's protocol level is unknown, because Bulk queries the level before it dials.
 func (l *Link) HasSpare() bool {
 	level := l.protocol.Load()
 	return level == protocol.LevelUnknown || level >= protocol.LevelLinks
 }
 
-// HasExtra implements slots.Path.
 func (l *Link) HasExtra() bool { return l.protocolSoon() >= protocol.LevelExtraCalls }
 
-// slotNeed builds the slot request for a call. Only application calls are queued by topic.
+// Only application calls are queued by topic.
 func (l *Link) slotNeed(class Class, topic string, size int, deadline time.Time) slots.Need {
 	if class != User {
 		return slots.Need{Path: l, Size: size, Deadline: deadline}
@@ -75,7 +72,6 @@ func (l *Link) TakeSlot(ctx context.Context, class Class, topic string, size int
 	return slot, nil
 }
 
-// NoSlot returns the error for a call that stopped waiting for a slot because of cause.
 func (l *Link) NoSlot(class Class, cause error) error {
 	return TooManyCalls(l.slots[class].Taken(), cause)
 }

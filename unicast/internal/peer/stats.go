@@ -5,7 +5,6 @@ import (
 	"time"
 )
 
-// Counters counts the events of a Pool; see unicast.Stats.
 type Counters struct {
 	Dials, DialFailures, Evictions, IdleClosed, Lost     atomic.Uint64
 	Heartbeats, Unresponsive, SilentLinks, CancelsUnsent atomic.Uint64
@@ -21,14 +20,12 @@ type Usage struct {
 	Peers                []State // the peers that are connected or unresponsive
 }
 
-// State describes one peer; see unicast.PeerStats.
 type State struct {
 	Node                string
 	Connections         int
 	Heard, Unresponsive time.Time
 }
 
-// Usage returns the current state.
 func (p *Pool) Usage() Usage {
 	p.mu.RLock()
 	defer p.mu.RUnlock()

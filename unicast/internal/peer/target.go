@@ -61,7 +61,6 @@ func (p *Pool) cached(kind Kind, node, topic string) *Target {
 		}
 	}
 	if t.generation.Load() != p.generation.Load() || t.Link.users.IsClosed() {
-		// The cluster has changed since t was validated, or the link is retired.
 		return nil
 	}
 	return t
@@ -159,7 +158,6 @@ func (p *Pool) Enter(kind Kind, node string) *Link {
 		}
 	}
 	if !t.Link.users.Enter() {
-		// The link was retired concurrently.
 		return nil
 	}
 	return t.Link

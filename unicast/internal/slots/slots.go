@@ -67,7 +67,7 @@ func (l *load) add(calls, size int) {
 	l.bytes += calls * size
 }
 
-// admits reports whether one more call stays within the limits. The first call may have any size.
+// The first call may have any size.
 func (l load) admits(size, maxCalls, maxBytes int) bool {
 	return l.calls == 0 || l.calls < maxCalls && l.bytes+size <= maxBytes
 }
@@ -89,7 +89,6 @@ type Slot struct {
 	wait  *overload.Wait // nil unless the call has waited or uses an extra slot
 }
 
-// IsHeld reports whether s is a slot that has not been released.
 func (s *Slot) IsHeld() bool { return s.kind != none }
 
 // IsSpare reports whether the call must use the spare connection.
@@ -127,7 +126,6 @@ func (p *Pool) TryTake(need Need) Slot {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	t := p.topics.get(need.Topic)
-	// Do not overtake waiting calls.
 	if p.waiting.Len() > 0 || p.kindForLocked(t, &need) != common {
 		return Slot{}
 	}
