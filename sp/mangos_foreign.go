@@ -44,7 +44,6 @@ func (*socketProtocol) SetOption(string, any) error                  { return ma
 func (*socketProtocol) Close() error                                 { return nil }
 func (*socketProtocol) RemovePipe(mangos.ProtocolPipe)               {}
 
-// handOver passes pp to a waiting Accept or dial. It returns ErrClosed if the channel ended is closed first.
 func handOver(pp mangos.ProtocolPipe, to chan<- mangos.ProtocolPipe, ended <-chan struct{}) error {
 	select {
 	case to <- pp:

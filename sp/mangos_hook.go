@@ -31,7 +31,6 @@ func (s *Socket) Mangos() mangos.Socket {
 	return s.hooked.Load()
 }
 
-// accept adds a connection from a listener to the socket, after passing it to the pipe event hook if there is one.
 func (s *Socket) accept(tp *pipe) {
 	if h := s.hooked.Load(); h != nil {
 		if p := h.mirror(tp); p != nil {
@@ -121,8 +120,6 @@ func (h *hookSocket) attach(p *hookPipe) {
 	})
 }
 
-// addWhenAsked waits until the hook has seen p, adds p to the socket, and reports whether that succeeded. It closes p
-// if ctx is done first.
 func (h *hookSocket) addWhenAsked(ctx context.Context, p *hookPipe, asked <-chan struct{}) bool {
 	select {
 	case <-asked:

@@ -131,7 +131,6 @@ func (t *names) NewListener(url string, sock mangos.Socket) (mangos.TranListener
 	return l, nil
 }
 
-// parse splits a URL of the form SCHEME://NAME or SCHEME://NODE/NAME.
 func (t *names) parse(url string) (node, name string, err error) {
 	bad := func(reason string) (string, string, error) { return "", "", badURL(url, reason) }
 	if name, err = transport.StripScheme(t, url); err != nil {

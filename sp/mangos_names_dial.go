@@ -26,7 +26,7 @@ type namesDialer struct {
 	url        string
 	node, name string
 
-	hasDialed bool // Dial has been called before
+	hasDialed bool
 	following *followedName
 
 	// These fields are set only for a dialer that a followedName created.
@@ -192,7 +192,6 @@ func (f *followedName) joined() string {
 	return ""
 }
 
-// keepConnected maintains a connection to one provider until ctx is done.
 func (f *followedName) keepConnected(ctx context.Context, node string, at codec.Endpoint) {
 	retry := f.retry
 	for first := true; first || retry.Sleep(ctx); first = false {
@@ -258,7 +257,6 @@ func (f *followedName) connect(ctx context.Context, node string, at codec.Endpoi
 	return set.connect(ctx, addr)
 }
 
-// offer passes p to the application's waiting Dial, to an idle dialer, or else to a new dialer.
 func (f *followedName) offer(p *namedPipe) {
 	if f.waits.Swap(false) {
 		f.first <- p

@@ -24,7 +24,6 @@ func (tlsFailure) Error() string { return ErrHandshake.Error() }
 
 func (tlsFailure) Is(target error) bool { return target == ErrHandshake || target == ErrIdentity }
 
-// These errors report that the peer closed the connection.
 var (
 	ErrPeerClosed = errors.New("closed by the peer")
 	ErrTruncated  = errors.New("closed by the peer in the middle of a message")
@@ -34,8 +33,6 @@ func Oversized(size uint64, limit int) error {
 	return fmt.Errorf("%w: %d bytes, the limit is %d bytes", ErrOversized, size, limit)
 }
 
-// NetError removes the addresses that package net adds to err, and converts the two EOF errors to ErrPeerClosed and
-// ErrTruncated.
 func NetError(err error) error {
 	switch {
 	case errors.Is(err, io.ErrUnexpectedEOF):

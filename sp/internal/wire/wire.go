@@ -8,7 +8,6 @@ import (
 	"io"
 )
 
-// These are the twelve supported protocols.
 var (
 	Req        = Protocol{Self: 0x30, Peer: 0x31, SelfName: "req", PeerName: "rep"}
 	Rep        = Protocol{Self: 0x31, Peer: 0x30, SelfName: "rep", PeerName: "req"}
@@ -58,8 +57,6 @@ func ReadHeader(c io.Reader, info Protocol) error {
 	return err
 }
 
-// ReadHeaderOrTunnel is like ReadHeader, but also accepts the header of Tunnel if allowed is set. It reports whether it
-// read that header.
 func ReadHeaderOrTunnel(c io.Reader, info Protocol, allowed bool) (tunnel bool, err error) {
 	var b [HeaderSize]byte
 	if n, err := io.ReadFull(c, b[:]); err != nil {
