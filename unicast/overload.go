@@ -30,7 +30,6 @@ func (c *callState) shedDeadline(env *codec.Envelope) time.Time {
 	return c.deadline()
 }
 
-// isTooLate reports whether a group member should shed a job that can no longer finish in time.
 func isTooLate(slots *jobs.Slots, env *codec.Envelope) bool {
 	j := &env.Extras.Job
 	return j.Ticket != 0 && isSheddable(env) && slots.IsTooLate(env.Topic, env.Timeout-j.RTT)

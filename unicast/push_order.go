@@ -113,7 +113,6 @@ func (o *pushOrder) admitLane(ctx context.Context, next *lane) *lane {
 	previous, complete, ok := o.follow(next)
 	switch {
 	case !ok && previous.conn == next.conn:
-		// The connection has carried pushes from this sender before.
 		return previous
 	case !ok:
 		// A newer connection has already started, so every push on this one is too late.
@@ -154,7 +153,6 @@ func (o *pushOrder) awaitLineage(ctx context.Context, from instanceKey) underlay
 	}
 }
 
-// reportOvertaken counts and logs a push that is dropped because it arrived after later pushes.
 func (o *pushOrder) reportOvertaken(env *codec.Envelope, why string) {
 	m := o.m
 	m.counters.addArrival(env)
@@ -199,7 +197,7 @@ func newLane(env *codec.Envelope, in *sp.Inbound, start series.Start) *lane {
 	return l
 }
 
-// carries reports whether l belongs to the sender of env. l may be nil.
+// l may be nil.
 func (l *lane) carries(env *codec.Envelope) bool {
 	return l != nil && l.instance == env.ID.Instance() && l.name == env.From
 }
@@ -292,7 +290,6 @@ func (l *lane) handOver(ctx context.Context, next *lane) {
 			l.closeFor(next)
 		}
 		if l.state.Load()&(laneClosed|laneBusy) == laneClosed || l.hasEnded() {
-			// No push from l is being handled, and none can start.
 			break
 		}
 		select {

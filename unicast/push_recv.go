@@ -25,7 +25,6 @@ func (m *Messenger) onPush(ctx context.Context, in sp.Inbound) {
 		return
 	}
 	if start, ok := series.ParseStart(in.Body); ok && conn.pushFrames() == 0 && m.cfg.level >= protocol.LevelPushSeries {
-		// The connection continues the numbering of an earlier one.
 		conn.start = start
 		return
 	}
@@ -82,7 +81,6 @@ func (conn *inboundConn) pushFrames() uint64 { return conn.fullFrames + conn.sho
 
 func (conn *inboundConn) endPush() { conn.lane.end(conn.pushFrames()) }
 
-// skipPush advances the connection's lane past a push that will not be handled.
 func (conn *inboundConn) skipPush() {
 	if conn.lane != nil && conn.lane.begin() {
 		conn.endPush()
@@ -177,7 +175,6 @@ func (m *Messenger) handleRun(ctx context.Context, conn *inboundConn, r *knownRo
 			m.reportUnhandledPush(&r.env, m.countResult(&r.env, status), errorText(err))
 		}
 		if received == maxPushRun || r.rules != m.rules() || !in.Next(head) {
-			// The run is full, the routes or the policy have changed, or no further frame for this topic is buffered.
 			break
 		}
 	}

@@ -10,7 +10,6 @@ import (
 // idleTopics is the number of idle topics that may be cached, so that an isolated call does not allocate.
 const idleTopics = 64
 
-// topic tracks the calls on one topic.
 type topic struct {
 	name        string
 	all, common load
@@ -29,7 +28,7 @@ type topics struct {
 	kept     int // number of topics that the last sweep kept
 }
 
-// get returns the topic with the given name, creating it if necessary. It may evict any idle topic.
+// get may evict any idle topic.
 func (ts *topics) get(name string) *topic {
 	if ts.latest != nil && ts.latest.name == name {
 		return ts.latest

@@ -40,7 +40,6 @@ func (g *Gate) Leave() (last bool) {
 	return s&^gateClosed == 0
 }
 
-// Close makes Enter fail from now on.
 func (g *Gate) Close() {
 	if g.state.Or(gateClosed) == 0 {
 		g.Empty()
@@ -57,7 +56,6 @@ func (g *Gate) CloseIfEmpty() bool {
 
 func (g *Gate) IsClosed() bool { return g.state.Load()&gateClosed != 0 }
 
-// Count returns the number of operations in progress.
 func (g *Gate) Count() int { return int(g.state.Load() &^ gateClosed) }
 
 // Empty returns a channel that is closed once the gate is closed and empty. Calling Empty is what closes the channel,

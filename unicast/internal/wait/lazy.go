@@ -23,7 +23,6 @@ type realContext struct {
 // stopped is the placeholder for a context that was canceled before it was created.
 var stopped = &realContext{cancel: func() {}}
 
-// Deadline implements context.Context.
 func (c *Lazy) Deadline() (time.Time, bool) {
 	if d, ok := c.Parent.Deadline(); ok && d.Before(c.Until) {
 		return d, true
@@ -31,10 +30,9 @@ func (c *Lazy) Deadline() (time.Time, bool) {
 	return c.Until, true
 }
 
-// Done implements context.Context. It creates the underlying context.
 func (c *Lazy) Done() <-chan struct{} { return c.context().Done() }
 
-// Err implements context.Context. It detects the deadline without creating a timer.
+// Err detects the deadline without creating a timer.
 func (c *Lazy) Err() error {
 	if c.real.Load() == nil && c.Parent.Err() == nil && time.Until(c.Until) > 0 {
 		return nil
@@ -42,8 +40,8 @@ func (c *Lazy) Err() error {
 	return c.context().Err() // the underlying context keeps the result stable
 }
 
-// Value implements context.Context. It delegates to the underlying context if there is one, which lets package context
-// attach child contexts without a goroutine.
+// Value delegates to the underlying context if there is one, which lets package context attach child contexts without a
+// goroutine.
 func (c *Lazy) Value(key any) any {
 	if r := c.real.Load(); r != nil && r != stopped {
 		return r.Value(key)
@@ -60,7 +58,6 @@ func (c *Lazy) context() *realContext {
 		r := new(realContext)
 		r.Context, r.cancel = context.WithDeadline(c.Parent, c.Until)
 		if old == stopped {
-			// Stop was called first, so the context starts out canceled.
 			r.cancel()
 		}
 		if !c.real.CompareAndSwap(old, r) {
