@@ -244,7 +244,6 @@ const (
 	OptionPeerName = "PARLEY-PEER-NAME"
 )
 
-// options holds the options of a mangos listener or dialer.
 type options struct {
 	sock    mangos.Socket
 	secure  bool                     // TLS is required
@@ -255,7 +254,7 @@ type options struct {
 
 	mu        sync.Mutex
 	cfg       Config
-	dir       Directory // see OptionDirectory
+	dir       Directory
 	maxRecv   int
 	aliveTime time.Duration // idle time before the first keep-alive probe; 0 for the default, negative to disable
 	log       *ratelog.Log

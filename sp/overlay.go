@@ -101,7 +101,6 @@ func (r *RequestConn) readLateHeader() {
 	r.admitted.Store(true)
 }
 
-// A rejectionReader reads from the connection, and records whether the listener has rejected it.
 type rejectionReader struct{ r *RequestConn }
 
 func (l rejectionReader) Read(b []byte) (int, error) {

@@ -67,7 +67,6 @@ func (b *Bridge) Shutdown(ctx context.Context) error {
 // Close closes both sockets.
 func (b *Bridge) Close() error { return errors.Join(b.Front.Close(), b.Back.Close()) }
 
-// sideKind describes how one side of a bridge forwards its messages.
 type sideKind struct {
 	info      wire.Protocol
 	maxHeader int
@@ -181,7 +180,6 @@ func (e *side) toOne(from *link, head, frame []byte) string {
 	return reasonClosing
 }
 
-// toAll forwards a message to all peers that have queue space.
 func (e *side) toAll(_ *link, head, frame []byte) (missed string) {
 	for _, to := range e.s.snapshot() {
 		if to.retired.Load() || to.ctx.Err() != nil {

@@ -52,7 +52,6 @@ func NewStar(cfg Config) (_ *Star, err error) {
 	return t, nil
 }
 
-// forward relays a message to the other peers, and returns its body for local delivery.
 func (t *Star) forward(l *link, frame []byte) ([]byte, error) {
 	body, err := l.cutHops(frame, wire.MaxHops-1)
 	if body != nil && len(t.snapshot()) > 1 {

@@ -44,7 +44,6 @@ func NewPair(cfg Config) (_ *Pair, err error) {
 	return p, nil
 }
 
-// keepUnsent saves the unwritten messages of l for the next connection, unless the socket is shutting down.
 func (p *Pair) keepUnsent(l *link) {
 	p.inbox.ended(l)
 	p.Socket.mu.Lock()

@@ -218,8 +218,6 @@ func (s *Socket) countBacklog(links []*link, countTime time.Duration) (left wiri
 	return left
 }
 
-// awaitRead waits until all links have been read to the end. It returns false if ctx is done or the socket is closed
-// first.
 func awaitRead(ctx context.Context, links []*link) bool {
 	for _, l := range links {
 		select {
@@ -265,7 +263,6 @@ func (l *link) pullBacklog(in Inbound, handle func(context.Context, Inbound)) bo
 // isForNodes reports whether s is a Messenger's endpoint for other nodes, rather than for plain SP peers.
 func (s *Socket) isForNodes() bool { return s.cfg.overlay.Budget != nil }
 
-// backlogPoll is how often a shutdown checks whether a reader is idle.
 const backlogPoll = lingerTime / 10
 
 // awaitPeersQueue gives a Parley node time to flush its send queue, by waiting as long as the handler stays busy. Such
@@ -286,7 +283,8 @@ func (l *link) awaitPeersQueue() {
 	}
 }
 
-// awaitSilence waits until the connection closes, or its reader has received nothing for lingerTime.
+// awaitSilence waits until the connection closes, or its reader has received nothing for lingerTime plus four round
+// trips. It gives up after waiting maxBacklogWait for data.
 func (l *link) awaitSilence() {
 	var silent, waited time.Duration
 	for silent < lingerTime+4*l.pipe.rtt() && await.Sleep(l.ctx, backlogPoll) {
