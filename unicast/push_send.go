@@ -94,7 +94,6 @@ func (m *Messenger) pushOn(c *callState, l *peer.Link, env *codec.Envelope) (*Er
 		// The queue stayed full until the context was done.
 		err = peer.Busy(c.ctx, m.cfg.QueueBytes, "bytes of pushes queued")
 	case errors.Is(err, sp.ErrNotSent) && !errors.Is(err, sp.ErrTooLarge):
-		// The connection closed before the push was queued, so retry on a new one.
 		l.Retire(sp.ErrConnectionLost)
 		return notDelivered(l.Endpoint.URL, err), notSent
 	}

@@ -37,7 +37,6 @@ func (m *Messenger) onRequest(ctx context.Context, in sp.Inbound) []byte {
 	for _, r := range conn.calls {
 		seq, timeout, body, ok := r.template.Match(in.Body, m.cfg.MaxMessage)
 		if !ok || r.rules != m.rules() || m.cfg.exceedsLimit(timeout) {
-			// The call does not match the route, the route is outdated, or the handler needs Config.HandleTimeout.
 			continue
 		}
 		id, deadline := codec.NewID(r.env.ID.Instance(), seq), in.ReadAt().Add(m.cfg.handlingTime(timeout))
@@ -249,7 +248,6 @@ func (m *Messenger) readEnvelope(env *codec.Envelope, in *sp.Inbound) error {
 // noReply is a pseudo-status for a message that must not be answered.
 const noReply codec.Status = 255
 
-// receive handles or rejects an authenticated message, and returns the answer.
 func (m *Messenger) receive(ctx context.Context, env *codec.Envelope, in *sp.Inbound) (s codec.Status, text string, body []byte) {
 	if env.Topic == protocol.TopicStream {
 		// Stream frames have separate counters, and are deduplicated by their offsets.
@@ -277,7 +275,6 @@ func (m *Messenger) receive(ctx context.Context, env *codec.Envelope, in *sp.Inb
 		m.onCancel(env)
 		return codec.StatusOK, "", nil
 	case env.Kind == codec.KindSend || env.Kind == codec.KindRequest || isJob(env):
-		// Senders retry these messages, so they must be deduplicated.
 		return m.handleOnce(ctx, env, in)
 	case env.Kind == codec.KindPush && !m.seen.First(env.From, env.ID):
 		m.counters.kinds[env.Kind].duplicates.Add(1)
@@ -342,7 +339,6 @@ func (m *Messenger) isControl(env *codec.Envelope) bool {
 	return false
 }
 
-// onControl answers a hello, a request to confirm pushes, or an older release's relay request.
 func (m *Messenger) onControl(conn *inboundConn, env *codec.Envelope, in *sp.Inbound) (_ codec.Status, text string, body []byte) {
 	switch env.Topic {
 	case protocol.TopicHello:
@@ -381,7 +377,6 @@ type inboundConn struct {
 func inboundConnOf(in *sp.Inbound) *inboundConn {
 	v := in.Session()
 	if v == nil {
-		// The message has no connection, so use throwaway state.
 		return new(inboundConn)
 	}
 	if conn, ok := v.Load().(*inboundConn); ok {

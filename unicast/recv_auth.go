@@ -24,7 +24,6 @@ func (m *Messenger) verify(env *codec.Envelope, in *sp.Inbound) (codec.Status, s
 	}
 	p, err := id.Known(in.Peer)
 	if err == nil && p.Name != env.From {
-		// Attribute the rejection to the real sender.
 		err = fmt.Errorf("the message is from %s, but claims to be from %s", p.Name, env.From)
 		env.From = p.Name
 	}
@@ -45,8 +44,6 @@ func (m *Messenger) verify(env *codec.Envelope, in *sp.Inbound) (codec.Status, s
 	return m.countResult(env, codec.StatusForbidden), ""
 }
 
-// isAuthentic reports whether env.From matches the certificate of the connection. It returns true if the node has no
-// certificates.
 func (m *Messenger) isAuthentic(env *codec.Envelope, in *sp.Inbound) bool {
 	if m.cfg.identity == nil {
 		return true

@@ -43,7 +43,6 @@ func (m *Messenger) handleOnce(ctx context.Context, env *codec.Envelope, in *sp.
 		m.counters.of(env).forgotten.Add(1)
 		return codec.StatusForgotten, "", nil
 	case once.IsRunning:
-		// The sender has retried, for example after a broken connection, while the original is still being handled.
 		a = m.awaitAnswer(ctx, env, waiters)
 		fallthrough
 	case once.IsAnswered:
@@ -76,7 +75,6 @@ func (m *Messenger) awaitAnswer(ctx context.Context, env *codec.Envelope, h *onc
 	return once.Answer{Status: noReply}
 }
 
-// perform handles env and records the result. During shutdown, it rejects the message instead.
 func (m *Messenger) perform(e *execution, env *codec.Envelope, in *sp.Inbound) (s codec.Status, text string, body []byte) {
 	s, text = codec.StatusHandlerPanic, goexitText // recorded if the handler calls runtime.Goexit
 	if in != nil {                                 // messages from this node are never duplicated
@@ -126,12 +124,10 @@ func (m *Messenger) handleKeyed(e *execution, env *codec.Envelope, in *sp.Inboun
 		return m.handleOrAccept(e, env, in)
 	}
 	if first.Content != content {
-		// The key was reused for a different message, which must not get the result of the first.
 		m.counters.of(env).keyReused.Add(1)
 		return codec.StatusMalformed, keyReusedText(first, content), nil
 	}
 	m.counters.of(env).duplicates.Add(1)
-	// This is a duplicate. Wait for the original, which may still be running.
 	select {
 	case <-first.Done:
 		return first.Answer.Status, first.Answer.Text, first.Answer.Body
@@ -197,7 +193,6 @@ func (m *Messenger) cancelOrphans() {
 	}
 }
 
-// listedInstance returns the instance of node that the Directory knows, or 0.
 func (m *Messenger) listedInstance(node string) (instance uint64, failed bool) {
 	ep, err := m.dir.Lookup(node, ServiceRep)
 	if about := wiring.NodeInstance(nil); errors.As(err, &about) {
@@ -216,8 +211,6 @@ func isKeyReused(reply *codec.Reply) bool {
 	return reply.Status == codec.StatusMalformed && strings.HasPrefix(reply.Text, keyReusedPrefix)
 }
 
-// keyReusedText returns the error text for a reused key. It describes the first message with that key, and its
-// outcome.
 func keyReusedText(first *once.Keyed, second once.Content) string {
 	c := first.Content
 	what := fmt.Sprintf("a %v on topic %q", c.Kind, c.Topic)

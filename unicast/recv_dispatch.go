@@ -90,7 +90,6 @@ func find(h Handler, topic string) (found Handler, borrows bool) {
 	}
 }
 
-// callHandler calls h. If the sender waits for the result, it applies Config.HandleTimeout and the message's TTL.
 func (m *Messenger) callHandler(ctx context.Context, h Handler, env *codec.Envelope, msg Message) ([]byte, error) {
 	limit := timeout.None
 	if m.cfg.exceedsLimit(env.Timeout) {
@@ -106,7 +105,6 @@ func (m *Messenger) callHandler(ctx context.Context, h Handler, env *codec.Envel
 // slot, the wait fails.
 func handleWithin(ctx context.Context, h Handler, limit time.Duration, msg Message) ([]byte, error) {
 	if limit == timeout.None && msg.Expires.IsZero() {
-		// The only limit is the caller's deadline, which ctx already has.
 		return h.Handle(ctx, msg)
 	}
 	limited := timeout.Start(ctx, "unicast.Config.HandleTimeout", limit)
@@ -214,7 +212,6 @@ func statusOf(ctx context.Context, env *codec.Envelope, err error) codec.Status 
 	return codec.StatusHandlerError
 }
 
-// replyStatus is implemented by errors from a ReservedFunc that specify the status of the reply.
 type replyStatus interface {
 	error
 	ReplyStatus() codec.Status
