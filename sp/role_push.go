@@ -188,7 +188,6 @@ func (p *Pusher) Shutdown(ctx context.Context) error {
 	return err
 }
 
-// closeGracefully half-closes all connections, and waits for the peers to close them.
 func (p *Pusher) closeGracefully(ctx context.Context) error {
 	p.beginShutdown()
 	links := p.snapshot()

@@ -144,7 +144,6 @@ func (l *link) handleInline(g *reading, handle handler, header, body []byte, own
 	return true
 }
 
-// handleAsync waits until the limits allow another request, and then runs the handler in a new goroutine.
 func (l *link) handleAsync(handle handler, frame []byte, header int, own bool) {
 	size := len(frame) - header
 	if own {
@@ -218,7 +217,6 @@ func (l *link) loseReply(err error) {
 	l.s.log.Debug("sp: reply lost", "peer", l.remote, "err", err)
 }
 
-// dropReady drops the messages that have been read but not handled.
 func (l *link) dropReady() {
 	for l.in.Ready() {
 		if _, _, err := l.in.Next(); err != nil {

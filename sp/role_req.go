@@ -59,7 +59,6 @@ func NewRequester(cfg Config) (*Requester, error) {
 	return r, nil
 }
 
-// retire stops sending new requests on l, and waits until its outstanding requests are answered or it closes.
 func (r *Requester) retire(_ context.Context, l *link) {
 	m := l.member
 	r.rotation.remove(m)

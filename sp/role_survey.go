@@ -121,7 +121,6 @@ func (v *Surveyor) read(l *link, frame []byte, _ bool) error {
 	return nil
 }
 
-// awaitAnswers waits until no survey expects an answer on l.
 func (v *Surveyor) awaitAnswers(ctx context.Context, l *link) {
 	v.each(func(sv *Survey) {
 		sv.mu.Lock()
@@ -206,7 +205,6 @@ func (sv *Survey) Answers() iter.Seq[Answer] {
 	}
 }
 
-// take waits for the next answer. It returns false if there will be no more.
 func (sv *Survey) take() (a Answer, ok bool) {
 	sv.mu.Lock()
 	defer sv.mu.Unlock()
@@ -236,7 +234,6 @@ func (sv *Survey) Close() error {
 	return nil
 }
 
-// follow calls review whenever the socket's connections change, until the survey finishes.
 func (sv *Survey) follow(changed <-chan struct{}) {
 	for {
 		select {
