@@ -81,8 +81,6 @@ func (x *backlogs) addLocked(item backlogItem) error {
 	return nil
 }
 
-// next removes and returns the oldest message of a sender. If there is none, it deletes the backlog and returns
-// false.
 func (x *backlogs) next(from string) (item backlogItem, ok bool) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
@@ -117,7 +115,6 @@ func (x *backlogs) work(from string) {
 		if x.m.ctx.Err() == nil {
 			x.handle(&item)
 		} else {
-			// Close has started, so count the remaining messages as lost.
 			lost, size = lost+1, size+item.size()
 		}
 		item.gate.Leave()
@@ -169,7 +166,6 @@ func (x *backlogs) accept(env *codec.Envelope, in *sp.Inbound) (s codec.Status, 
 	return m.countResult(env, s), text, true
 }
 
-// handle runs the handler for a dequeued message, unless the message has expired.
 func (x *backlogs) handle(item *backlogItem) {
 	m := x.m
 	env := &item.env
@@ -212,7 +208,6 @@ func (x *handoffs) init(m *Messenger) {
 
 func (x *handoffs) open() int { return x.pushes.Open() + x.accepted.Open() + x.prolonged.Open() }
 
-// wait blocks until all messages have their results or ctx is done.
 func (x *handoffs) wait(ctx context.Context) {
 	x.pushes.Wait(ctx)
 	x.accepted.Wait(ctx)
@@ -235,7 +230,6 @@ func (x *handoffs) takerFor(h Handler) wiring.Taker[Message] {
 // offer passes a push or an Accepted message to its taker, and reports whether there is one.
 func (x *handoffs) offer(ctx context.Context, env *codec.Envelope, in *sp.Inbound) bool {
 	if protocol.IsReserved(env.Topic) {
-		// Reserved topics do not go to the Handler.
 		return false
 	}
 	h, _ := find(x.m.handler, env.Topic)

@@ -59,7 +59,6 @@ func (m *Messenger) connect(ctx context.Context, kind peer.Kind, node string, po
 	return l, nil
 }
 
-// exchangeOn writes env to l, or to the associated bulk link, and waits for the reply.
 func (m *Messenger) exchangeOn(c *callState, l *peer.Link, env *codec.Envelope) ([]byte, *Error, retryClass) {
 	url := l.Endpoint.URL
 	if env.Kind != codec.KindPing { // pings need no slot, so that they succeed even if the peer's handler is busy
@@ -74,7 +73,6 @@ func (m *Messenger) exchangeOn(c *callState, l *peer.Link, env *codec.Envelope) 
 				// The link was retired during the wait.
 				return nil, notDelivered(url, err), notSent
 			} else if err != nil {
-				// The call was shed, timed out or expired.
 				m.noteIfShed(env.To, env.Topic, err)
 				return nil, notDelivered(url, err), final
 			}
@@ -82,7 +80,6 @@ func (m *Messenger) exchangeOn(c *callState, l *peer.Link, env *codec.Envelope) 
 		}
 		c.step("slot", "", nil)
 		if class, ok := l.BulkFor(&slot, class, env.Topic, len(env.Body)); ok {
-			// If no bulk link is available, keep using l.
 			if bulk := l.Bulk(waiting, class); bulk != nil {
 				defer bulk.Release()
 				l = bulk
@@ -90,7 +87,6 @@ func (m *Messenger) exchangeOn(c *callState, l *peer.Link, env *codec.Envelope) 
 		}
 	}
 	level := protocol.LevelLinks
-	// Only a call with headers needs to query the peer's protocol level.
 	if !env.Headers.IsZero() {
 		var err error
 		level, err = l.Protocol(c.ctx)
@@ -239,7 +235,6 @@ func (m *Messenger) notAnswered(ctx context.Context, l *peer.Link, begun time.Ti
 		}
 		return nil, notDelivered(l.Endpoint.URL, text), f
 	case errors.Is(ctx.Err(), context.DeadlineExceeded) && !l.Conn.LastRead().After(begun):
-		// Nothing has arrived from the peer since the call started.
 		l.Suspect(time.Since(begun))
 	}
 	return nil, &Error{URL: l.Endpoint.URL, Outcome: Unknown, Err: text}, f
@@ -257,7 +252,6 @@ func outcome(env *codec.Envelope, reply *codec.Reply) ([]byte, *Error) {
 	}
 	if refused := rejections[reply.Status]; refused != nil {
 		if strings.Contains(reply.Text, refused.Error()) {
-			// The peer's text already includes that of the sentinel error.
 			return nil, notDelivered("", &refusal{reply.Text, refused})
 		}
 		return nil, notDelivered("", withText(refused, reply.Text))

@@ -19,16 +19,12 @@ type loopback struct {
 	pushing wait.Gate // counts the pushes that are queued or being handled
 }
 
-// FarRoundTrip implements slots.Path.
 func (*loopback) FarRoundTrip() time.Duration { return 0 }
 
-// HasSpare implements slots.Path.
 func (*loopback) HasSpare() bool { return true }
 
-// HasExtra implements slots.Path.
 func (*loopback) HasExtra() bool { return true }
 
-// exchange performs a Send, Request or Ping to this node.
 func (o *loopback) exchange(c *callState, m *Messenger, env codec.Envelope) ([]byte, *Error) {
 	ctx := c.ctx
 	var slot slots.Slot
