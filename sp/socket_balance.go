@@ -68,7 +68,6 @@ type member struct {
 	measured time.Time
 }
 
-// waiting is a caller that is queued for a connection.
 type waiting struct {
 	cost    int
 	granted *member
@@ -251,7 +250,6 @@ func (t *rotation) requeue(unsent [][]byte) {
 
 func (t *rotation) isRequeuingLocked() bool { return t.held > 0 || len(t.requeued) > 0 }
 
-// close rejects all waiting and future callers.
 func (t *rotation) close() {
 	t.mu.Lock()
 	defer t.mu.Unlock()

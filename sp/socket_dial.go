@@ -68,7 +68,6 @@ func (s *Socket) startDialing(ctx context.Context, d *dialing) {
 	}
 }
 
-// run dials and redials until the address is dropped and its connection has closed.
 func (d *dialing) run() {
 	defer d.end(nil)
 	retry := redial
@@ -139,7 +138,6 @@ func (d *dialing) keepRenewed(next *link) (l *link, cause error) {
 	return l, cause
 }
 
-// await waits until done is closed or the address is dropped. It returns immediately if done is nil.
 func (d *dialing) await(done <-chan struct{}) {
 	if done != nil {
 		select {
@@ -206,7 +204,6 @@ func (d *dialing) retireCause() error {
 	return errors.New("the provider has moved or restarted")
 }
 
-// current returns the connection or, if there is none, the last error.
 func (d *dialing) current() (*link, error) {
 	d.s.mu.Lock()
 	defer d.s.mu.Unlock()

@@ -34,7 +34,6 @@ func (h *handlerSlots) tryAcquire() bool {
 	}
 }
 
-// acquire waits for a slot. If l closes first, it drops the request and returns false.
 func (h *handlerSlots) acquire(l *link) bool {
 	select {
 	case h.used <- struct{}{}:
@@ -100,7 +99,6 @@ func (l *link) callHandler(handle handler, in *Inbound) (reply []byte, panicked 
 	return handle(l.ctx, *in), false
 }
 
-// reportPanic counts and logs value, the result of recover, unless it is nil.
 func (set *settings) reportPanic(in string, peer net.Addr, value any) {
 	if value == nil {
 		return

@@ -197,8 +197,6 @@ func (l *link) closeGracefully() {
 	}
 }
 
-// finishWriting writes the queued messages and half-closes the connection. It returns false if ctx is done or the
-// connection closes first.
 func (l *link) finishWriting(ctx context.Context) bool {
 	l.out.StopAccepting() // otherwise, a blocked sender could queue a message that is never written
 	if l.out.Drain(ctx) != nil {
@@ -208,7 +206,6 @@ func (l *link) finishWriting(ctx context.Context) bool {
 	return true
 }
 
-// dropUntilEnd discards incoming messages until the connection closes.
 func (l *link) dropUntilEnd() {
 	for {
 		_, _, err := l.in.Next()
@@ -233,8 +230,6 @@ func (l *link) name() string {
 	return l.from.url
 }
 
-// eachFrame returns a role.read function that calls handle for each message. An error from handle closes the
-// connection.
 func eachFrame(handle func(l *link, frame []byte, own bool) error) func(*link, *reading) bool {
 	return func(l *link, _ *reading) bool {
 		for {
@@ -250,7 +245,6 @@ func eachFrame(handle func(l *link, frame []byte, own bool) error) func(*link, *
 	}
 }
 
-// readFailed fails the pipe with a read error, unless the read was only interrupted.
 func (l *link) readFailed(err error) {
 	if !errors.Is(err, stream.ErrInterrupted) {
 		_ = l.pipe.fail(err)
@@ -276,8 +270,6 @@ func stop(t *time.Timer) {
 	}
 }
 
-// cutHops strips the hop count from frame and returns the body. It drops the message and returns nil if the count
-// exceeds limit.
 func (l *link) cutHops(frame []byte, limit int) ([]byte, error) {
 	if hops, body, err := wire.SplitHops(frame); hops <= limit {
 		return body, err

@@ -116,7 +116,6 @@ func (s *Socket) WaitConnected(ctx context.Context, n int) error {
 	return callError("wait for peers of", s.label(), err)
 }
 
-// awaitDirectories waits until the providers of every followed name are listed.
 func (s *Socket) awaitDirectories(ctx context.Context) error {
 	var unknown *following
 	err := s.await(ctx, func() bool {
