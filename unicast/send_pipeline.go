@@ -240,7 +240,6 @@ func (p *Pipeline) startLoopback(call *pipelined) *Error {
 func (p *Pipeline) linkFor(ctx context.Context, size int) (*peer.Link, *Error) {
 	bulk := p.protocol >= protocol.LevelLinks && (size > window.MinBatch || p.window.InFlight()+size > sharedBytes)
 	if len(p.inFlight) > 0 && (!bulk || p.link.IsBulk() || !p.link.MayGetBulk(p.class)) && p.link.Join() {
-		// The link of the requests in flight is suitable for this request too.
 		return p.link, nil
 	}
 	// Order is preserved only within a connection, so wait for the requests in flight before switching.
@@ -294,7 +293,6 @@ func (p *Pipeline) takeOldest() ([]byte, error) {
 	p.inFlight[0] = nil
 	p.inFlight = p.inFlight[1:]
 	if call.link == nil {
-		// The receiver is this node.
 		call.cancel()
 		<-call.done
 		p.window.Lost(call.mark)
@@ -322,7 +320,6 @@ func (p *Pipeline) takeOldest() ([]byte, error) {
 	return p.finish(call, reply, failure)
 }
 
-// finish releases the resources of call, and updates the counters.
 func (p *Pipeline) finish(call *pipelined, reply []byte, failure *Error) ([]byte, error) {
 	if call.link != nil {
 		call.link.Release()

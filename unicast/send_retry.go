@@ -86,7 +86,6 @@ func (m *Messenger) address(c *callState, env *codec.Envelope, l *peer.Link, now
 	return nil
 }
 
-// exchange sends env to another node, and retries until it is answered or no retry can help.
 func (m *Messenger) exchange(c *callState, env *codec.Envelope) ([]byte, *Error) {
 	reply, failure, class := m.attempt(c, env)
 	if failure == nil {
@@ -95,7 +94,6 @@ func (m *Messenger) exchange(c *callState, env *codec.Envelope) ([]byte, *Error)
 	return m.retryAfter(c, env, class, failure)
 }
 
-// retryAfter runs the retry loop after a failed first attempt.
 func (m *Messenger) retryAfter(c *callState, env *codec.Envelope, class retryClass, failure *Error) (reply []byte, _ *Error) {
 	for failure != nil {
 		if last := m.awaitRetry(c, env, class, failure); last != nil {
@@ -244,7 +242,6 @@ func (m *Messenger) delayRetry(c *callState, node string, f retryClass, until ti
 	for {
 		changed := m.pool.Changed()
 		if at, err := m.dir.Lookup(node, ServiceRep); at != before || (err == nil) != (beforeErr == nil) || peer.NodeFailed(err) != peer.NodeFailed(beforeErr) {
-			// The node has moved, restarted, failed or returned.
 			return nil
 		}
 		select {
@@ -263,7 +260,6 @@ func (m *Messenger) delayRetry(c *callState, node string, f retryClass, until ti
 // finalError adjusts the last failure so that it reflects the outcome of all attempts.
 func (r *retry) finalError(ctx context.Context, failure *Error) *Error {
 	if (r.mayBeHandled || r.mayBeHandledEarlier) && failure.Outcome == NotDelivered {
-		// The last attempt was not delivered, but an earlier one may have been.
 		failure.Outcome = Unknown
 		if r.lostBecause != nil {
 			failure.URL, failure.Err = r.lostBecause.URL, fmt.Errorf("%w; then: %w", r.lostBecause.Err, failure.Err)

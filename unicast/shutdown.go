@@ -143,8 +143,8 @@ func (m *Messenger) handlerRuns() bool {
 	return m.handlers.Count() > 0 || m.handling.Load()+m.streams.handling.Load() > 0 || m.handedOff.open() > 0 || m.lingering.isRunning()
 }
 
-// isIdle implements wiring.MailboxIsIdle. It checks the counters in the order in which a message passes through them,
-// so that it cannot miss a message that moves between two.
+// isIdle checks the counters in the order in which a message passes through them, so that it cannot miss a message that
+// moves between two.
 func (m *Messenger) isIdle() bool {
 	if l := m.lingering.lingerer.Load(); l != nil && (*l).Running() {
 		return false
@@ -155,7 +155,6 @@ func (m *Messenger) isIdle() bool {
 
 func (m *Messenger) prolong() (end func()) {
 	if !m.calls.IsClosed() || !m.handlerRuns() {
-		// Shutdown has not started, or no longer admits calls.
 		return nil
 	}
 	m.handedOff.prolonged.Add()
@@ -222,7 +221,6 @@ func (m *Messenger) Close() error {
 	return nil
 }
 
-// slowClose is how long Close waits for handlers before it logs a warning.
 const slowClose = 5 * time.Second
 
 // startClose closes the Messenger in a separate goroutine, so that Shutdown need not wait for handlers that ignore
@@ -282,7 +280,6 @@ func (x *lingering) serves(topic string) bool {
 	return l != nil && slices.Contains((*l).Topics(), topic)
 }
 
-// isRunning reports whether a handler of the Lingerer is running, or the node's other components are still draining.
 func (x *lingering) isRunning() bool {
 	l := x.lingerer.Load()
 	return l != nil && (*l).Running() || x.otherParts.Load() != nil
