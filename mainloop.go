@@ -25,7 +25,6 @@ type mainLoop struct {
 	release  func()
 }
 
-// run calls f, and tracks it as a main loop until it returns.
 func (m *mainLoops) run(f func()) {
 	id := goroutineID()
 	loop := &mainLoop{released: make(chan struct{})}
@@ -96,7 +95,6 @@ func (e mainLoopError) Error() string {
 		"make it return sooner, or increase the shutdown timeout", e.waited.Round(time.Millisecond))
 }
 
-// withDefaultDeadline applies timeout to ctx unless ctx already has a deadline.
 func withDefaultDeadline(ctx context.Context, timeout time.Duration) (context.Context, context.CancelFunc) {
 	if _, ok := ctx.Deadline(); ok {
 		return context.WithCancel(ctx)

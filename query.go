@@ -144,7 +144,6 @@ func (n *Node) queryWatcher(id string, timeout time.Duration) *fanout.Watcher {
 	}
 }
 
-// queryState asks node for the state of the handler that a query has started; see protocol.TopicQuery.
 func (n *Node) queryState(ctx context.Context, node string, id []byte) ([]byte, error) {
 	state, err := n.Mail.RequestReserved(ctx, node, protocol.TopicQuery, id)
 	if errors.Is(err, unicast.ErrNoListener) {

@@ -15,7 +15,6 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// audience returns the nodes that a query addresses. With onlyAlive, it omits nodes that are known to be down.
 func (n *Node) audience(ctx context.Context, to queries.Target, onlyAlive bool) (a queries.Audience, err error) {
 	if to.Names != nil {
 		a, err = n.namedAudience(ctx, to.Names)

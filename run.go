@@ -77,7 +77,6 @@ func receiveResult(served <-chan error, limit time.Duration) error {
 	}
 }
 
-// serve joins the cluster and calls ready. It returns nil if either was interrupted because ctx is done.
 func (n *Node) serve(ctx context.Context, ready func(context.Context) error) error {
 	err := n.Join(ctx)
 	if err == nil && ready != nil {

@@ -106,7 +106,6 @@ func askEncoded[Res any](ctx context.Context, mail *unicast.Messenger, c codec.C
 	return res, nil
 }
 
-// badRequest returns the error for a body that c cannot decode into the type of want.
 func badRequest(topic string, want any, c codec.Codec, err error) error {
 	return &Failure{Code: CodeBadRequest, Text: fmt.Sprintf("topic %q expects a value of type %T, encoded as %s: %v", topic, want, c.Name(), err)}
 }
