@@ -47,7 +47,7 @@ type Stats struct {
 	Connections  int    // open outgoing connections
 	Dials        uint64 // attempts to connect
 	DialFailures uint64 // failed attempts
-	Evictions    uint64 // idle connections closed because MaxConnections was reached
+	Evictions    uint64 // idle connections closed because MaxConnections was reached, or to free capacity on a relay or home
 	IdleClosed   uint64 // connections closed after IdleTimeout
 	Lost         uint64 // connections that broke or that the peer closed
 	Heartbeats   uint64 // liveness checks of silent peers
@@ -140,7 +140,7 @@ type PeerStats struct {
 	Node         string
 	Connections  int       // open connections
 	Heard        time.Time // time of the last read from the peer; zero if there was none, or there is no connection for calls
-	Unresponsive time.Time // when the peer stopped responding; reset to zero by the next connection
+	Unresponsive time.Time // when the peer stopped responding; reset to zero by the next connection that does not use a relay
 
 	PushesLost    LostPushes    // pushes from this node to the peer
 	PushesDropped DroppedPushes // pushes received under the peer's name

@@ -144,7 +144,6 @@ func (m *Messenger) countMalformed(from net.Addr, err error) (foreign bool) {
 	return false
 }
 
-// reportUnhandledPush counts and logs a push that failed or was rejected. The sender is not notified.
 func (m *Messenger) reportUnhandledPush(env *codec.Envelope, s codec.Status, text string) {
 	m.counters.losses.dropped(env.From, func(d *DroppedPushes) { d.add(s) })
 	m.quiet.Warn("push was not handled", slog.String("peer", env.From),
@@ -193,7 +192,6 @@ type losses struct {
 	from lru.Map[string, *DroppedPushes]
 }
 
-// lost counts pushes that were queued for node but will never be written because of cause.
 func (l *losses) lost(node string, cause error, messages, bytes int) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -210,7 +208,7 @@ func (l *losses) lost(node string, cause error, messages, bytes int) {
 	}
 }
 
-// dropped updates the counters for dropped pushes from node. It calls count with l.mu held.
+// dropped calls count with l.mu held.
 func (l *losses) dropped(node string, count func(*DroppedPushes)) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

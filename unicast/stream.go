@@ -215,7 +215,6 @@ func (s *Stream) read(ctx context.Context, whole bool, from func() (bool, error)
 	})
 }
 
-// claimMemoryLocked claims or releases extra memory for the message being received.
 func (s *Stream) claimMemoryLocked(whole bool) {
 	lacks := s.in.ExtraNeeded()
 	switch {
@@ -242,7 +241,6 @@ func (s *Stream) CloseWrite(ctx context.Context) error {
 		case s.out.Consumed():
 			return true, nil
 		case s.out.Finished():
-			// The peer stopped reading before the end.
 			return false, cmp.Or(s.failure(), errNotRead)
 		}
 		return false, s.failure()
@@ -274,7 +272,6 @@ func (s *Stream) Reset(reason string) {
 	s.abortLocked(ErrStreamClosed, codec.StreamResetProgram, reason)
 }
 
-// finishLocked closes both directions gracefully.
 func (s *Stream) finishLocked() {
 	s.out.End()
 	if !s.in.AllRead() {

@@ -98,7 +98,6 @@ func (x *streams) receive(env *codec.Envelope, in *sp.Inbound) (status codec.Sta
 		x.count(func(n *StreamStats) { n.FramesUnknown++ })
 		return acknowledge(&codec.StreamAck{State: codec.StreamUnknown})
 	case s == nil:
-		// The stream has ended on this side, so repeat its final acknowledgment.
 		return acknowledge(final)
 	}
 	// A large frame arrives in a separate buffer, which the Stream can keep without copying.
@@ -207,7 +206,6 @@ func (s *Stream) handle(h StreamHandler) {
 func (s *Stream) checkCaller(caller string) {
 	id := s.set.m.cfg.identity
 	if id == nil || s.opener || caller == "" {
-		// There is no policy, this node opened the stream, or there is no caller to check.
 		return
 	}
 	p, err := id.Known(caller)

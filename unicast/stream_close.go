@@ -48,7 +48,7 @@ func (s *Stream) holdLocked(f func()) bool {
 	return started
 }
 
-// releaseLocked removes the Stream from its table if it has ended and no goroutine holds it. The caller holds mu.
+// The caller holds mu.
 func (s *Stream) releaseLocked() {
 	if s.ctx.Err() != nil && s.holders == 0 {
 		s.set.removeLocked(s)
@@ -148,12 +148,10 @@ func (s *Stream) endIfIdle() bool {
 	}
 	switch {
 	case !s.sendLoopStarted || s.ctx.Err() != nil || time.Since(s.dataAt) < quietFor:
-		// The stream is still opening, has ended, or was used recently.
 		return false
 	case !s.opener && s.readers == 0:
 		return false // the handler is busy
 	case s.out.Fin || s.out.Kept > 0 || !s.in.BetweenMessages():
-		// One direction is closing, or has data in flight.
 		return false
 	case !s.out.CaughtUp():
 		// A reset would discard data that the peer has not read. Request an acknowledgment to learn how much it has
