@@ -45,7 +45,7 @@ func (s *Stream) fetchFrames(required bool) {
 			pipeline = s.dial(ctx).pipeline
 		}
 		if pipeline == nil {
-			// The dial failed. Retry until the stream times out.
+			// Retry until the stream times out.
 			backoff.Sleep(ctx)
 			continue
 		}
@@ -197,7 +197,6 @@ func (p *pollCarrier) take(fetch uint64) (frame []byte, changed <-chan struct{})
 	case p.ended:
 		return nil, nil
 	case p.frame == nil || fetch != p.fetches:
-		// There is nothing to send, or a later fetch has replaced this one.
 		return nil, p.changed.Next()
 	}
 	p.fetchedBy = fetch
@@ -225,7 +224,6 @@ func (s *Stream) serveFetch(f *codec.StreamFrame, in *sp.Inbound) (codec.Status,
 		case frame != nil:
 			return codec.StatusOK, "", frame
 		case changed == nil:
-			// This node has established its own connection to the opener.
 			return codec.StatusNoHandler, "", nil
 		case timeout == nil:
 			// The fetch must wait, so keep reading the connection: the opener's frames may be queued behind it.

@@ -109,7 +109,6 @@ func (r *route) dialOrPoll(ctx context.Context) error {
 	}
 }
 
-// startDial dials the peer after delay, in a goroutine that sends its result to r.dialing.
 func (r *route) startDial(delay time.Duration) {
 	if r.stopDial != nil {
 		r.stopDial()
@@ -196,7 +195,6 @@ func (s *Stream) dial(ctx context.Context) dialResult {
 	return dialResult{pipeline: p}
 }
 
-// oneAtATime implements the methods shared by carriers that send one frame at a time.
 type oneAtATime struct {
 	answered chan struct{} // nil if no frame is in flight
 }

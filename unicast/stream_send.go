@@ -50,12 +50,10 @@ func (s *Stream) advanceLocked() {
 		default:
 		}
 	case !s.handling && s.update == nil && len(s.out.InFlight) == 0 && s.out.Finished() && s.in.Finished():
-		// The handler has returned, both directions have ended, and all frames are acknowledged.
 		s.endLocked(errStreamOver)
 	}
 }
 
-// updateIsDueLocked reports whether a frame without data should be sent.
 func (s *Stream) updateIsDueLocked() bool {
 	return s.update == nil && (s.checkDue || s.in.NeedsWindowUpdate())
 }
@@ -70,11 +68,9 @@ func (p *sendLoop) run() {
 	p.sendReset()
 }
 
-// step sends all frames that are ready, and then waits for one event.
 func (p *sendLoop) step() error {
 	s := p.s
 	if p.route.carrier == nil {
-		// This is the first step, or the last carrier has failed.
 		if len(p.frames) == 0 {
 			select { // wait before dialing, because a stream that only receives may never need a connection
 			case <-s.wake:
@@ -141,7 +137,7 @@ func (p *sendLoop) next(c carrier) []byte {
 	return chunk.Buf
 }
 
-// addFrameLocked appends a new frame to p.frames, and reports whether there was one to send. The caller holds s.mu.
+// The caller holds s.mu.
 func (p *sendLoop) addFrameLocked(c carrier) bool {
 	s := p.s
 	s.out.Batch = c.BatchSize()
@@ -171,7 +167,6 @@ func (p *sendLoop) addFrameLocked(c carrier) bool {
 	return true
 }
 
-// receive applies the acknowledgement of the oldest frame.
 func (p *sendLoop) receive(c carrier) error {
 	reply, err := c.Receive()
 	if err != nil {
@@ -185,7 +180,6 @@ func (p *sendLoop) receive(c carrier) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if !s.applyAckLocked(ack) {
-		// The Stream has ended, so run will exit.
 		return nil
 	}
 	if ack.State != codec.StreamTaken {
@@ -262,7 +256,6 @@ func (s *Stream) receive(f *codec.StreamFrame, owned bool) codec.StreamAck {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if !s.applyAckLocked(codec.StreamAck{Credit: f.Credit, Reset: f.Reset, Text: f.Text}) {
-		// The frame is a reset or has invalid credit, or the Stream has already ended.
 		return s.finalAckLocked()
 	}
 	if f.Window != 0 {
@@ -336,7 +329,6 @@ func (s *Stream) fatalError(err error) error {
 	return nil
 }
 
-// rejectsFrames reports whether node would reject every further frame with the same failure.
 func rejectsFrames(failure *Error, node string) bool {
 	return failure.Outcome == Handled || isAuthFailure(failure, node) ||
 		errors.Is(failure, ErrNoListener) || errors.Is(failure, ErrNotUnderstood) ||

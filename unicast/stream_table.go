@@ -19,7 +19,6 @@ import (
 )
 
 const (
-	// peerShareDivisor limits the streams with one peer to Config.MaxStreams / peerShareDivisor.
 	peerShareDivisor = 8
 
 	// maxEnded is the minimum number of ended streams that are remembered in order to answer duplicate frames.
@@ -188,7 +187,7 @@ type StreamStats struct {
 	Opened    uint64 // opened by this node
 	NotOpened uint64 // calls of Stream that failed
 	Accepted  uint64 // opened by peers
-	Refused   uint64 // rejected: no handler, a limit, or shutting down
+	Refused   uint64 // rejected: no handler, the policy, a limit, or shutting down
 
 	// Closed streams, by result.
 	Finished uint64 // both directions finished normally

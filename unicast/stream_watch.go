@@ -49,8 +49,6 @@ func (x *streams) stopWatchingIfEmpty() bool {
 	return !x.watching
 }
 
-// check ends the Stream if its peer has restarted or timed out, and sends a liveness check to a peer that has been
-// quiet.
 func (s *Stream) check() {
 	restarted := s.peerRestarted()
 	timeout := s.set.m.cfg.StreamTimeout
@@ -158,7 +156,6 @@ func (x *streams) followPeers() {
 	}
 }
 
-// isGone reports whether an error from Directory.Lookup means that the node has failed or left.
 func isGone(err error) bool {
 	var gone wiring.DepartedNode
 	if errors.As(err, &gone) {
@@ -169,7 +166,6 @@ func isGone(err error) bool {
 	return peer.NodeFailed(err)
 }
 
-// probe ends the streams with the instance at ep if its host refuses a connection.
 func (x *streams) probe(node string, p *streamPeer, ep codec.Endpoint) {
 	m := x.m
 	ctx, cancel := context.WithTimeout(m.ctx, m.pool.TimeFor(node, 2, m.cfg.Heartbeat))
