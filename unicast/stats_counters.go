@@ -208,7 +208,7 @@ func (l *losses) lost(node string, cause error, messages, bytes int) {
 	}
 }
 
-// dropped calls count with l.mu held.
+// dropped updates the counters for dropped pushes from node. It calls count with l.mu held.
 func (l *losses) dropped(node string, count func(*DroppedPushes)) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

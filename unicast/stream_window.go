@@ -104,14 +104,12 @@ func (s *Stream) fitWindowsLocked(c carrier) uint8 {
 		s.progress.Notify()
 	}
 	if c.Protocol() < protocol.LevelLinks || peerWindow >= 1<<exponent {
-		// The peer's release cannot grow its window, or the window is already large enough.
 		return 0
 	}
 	return uint8(exponent)
 }
 
-// shouldShrinkLocked reports whether the sending direction has slowed enough to return to its initial windows. The
-// caller holds mu.
+// The caller holds mu.
 func (s *Stream) shouldShrinkLocked() bool {
 	return s.windows.asked && len(s.out.InFlight) == 0 && time.Since(s.windows.busyAt) >= shrinkAfter
 }
@@ -132,7 +130,7 @@ func (s *Stream) releaseWindowsLocked(c carrier) (window uint8, offset uint64) {
 	return 1, s.out.GiveUpCredit(s.windows.peerFirst)
 }
 
-// resizeReceiveWindowLocked grows or shrinks the receive window as requested by f.Window. The caller holds mu.
+// The caller holds mu.
 func (s *Stream) resizeReceiveWindowLocked(f *codec.StreamFrame) {
 	switch {
 	case len(f.Data) == 0:
