@@ -103,7 +103,6 @@ func (in *inbox) Recv(ctx context.Context) (Message, error) {
 	return Message{}, callError("receive at", in.s.label(), causeOrClosed(ctx))
 }
 
-// unlock unlocks mu, and wakes one receiver if messages remain.
 func (in *inbox) unlock() {
 	wake := len(in.active) > 0 && in.waiting > 0
 	if in.mu.Unlock(); wake {
@@ -172,7 +171,6 @@ func (in *inbox) put(l *link, bodies [][]byte) {
 	in.s.log.Warn("sp: messages dropped, Recv was not called in time", "peer", l.remote, "messages", len(bodies))
 }
 
-// add appends bodies to the sender's queue, unless the socket is closing.
 func (in *inbox) add(from *sender, bodies [][]byte) bool {
 	in.mu.Lock()
 	defer in.unlock()

@@ -30,7 +30,6 @@ func renewal(own, peer *x509.Certificate) (from, until time.Time) {
 	return time.Now().Add(wait - rand.N(wait/4)), time.Now().Add(left - left/8)
 }
 
-// awaitRenewal waits until l is due for renewal. It returns false if l closes or its address is dropped first.
 func (d *dialing) awaitRenewal(l *link) bool {
 	if l.predecessor != nil { // wait until the connection that l replaced has closed, so that renewals do not overlap
 		select {
@@ -89,8 +88,6 @@ func (p *peerInfo) id() (id []byte) {
 	return id
 }
 
-// offerSuccession adds the succession protocol to set.TLS, unless the application has configured its own ALPN
-// protocols.
 func (set *settings) offerSuccession() {
 	if len(set.TLS.NextProtos) == 0 {
 		set.TLS = set.TLS.Clone()

@@ -45,7 +45,6 @@ func (s *Socket) loseAll(mu *sync.Mutex, kept *[][]byte) {
 	})
 }
 
-// shutdownSender is like shutdownLinks, but also reports unwritten messages.
 func (s *Socket) shutdownSender(ctx context.Context) error {
 	messages, bytes := s.stats.sendLost.Load(), s.stats.sendLostBytes.Load()
 	err := s.shutdownLinks(ctx)

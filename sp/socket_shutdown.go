@@ -77,7 +77,6 @@ func (s *Socket) goUnlessDraining(f func()) bool {
 	return true
 }
 
-// beginShutdown stops dialing, stops accepting connections, and rejects new messages.
 func (s *Socket) beginShutdown() {
 	s.beginDraining()
 	s.closeListeners()
@@ -168,8 +167,6 @@ func (s *Socket) countFinishing(change int) {
 	s.changed.Notify()
 }
 
-// awaitHandshakes waits for the handshakes in progress; see role.finishesHandshakes. It returns false if ctx is done
-// or the socket is closed first.
 func (s *Socket) awaitHandshakes(ctx context.Context) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -30,7 +30,7 @@ type Stats struct {
 
 	TooLarge    uint64 // messages over MaxMessage, either received (disconnecting the peer) or rejected when sending
 	Malformed   uint64 // messages without a valid SP header
-	Stall       uint64 // peers disconnected after StallTimeout
+	Stall       uint64 // peers disconnected after StallTimeout, and incoming handshakes that timed out
 	Dropped     uint64 // messages received and never given to the handler, or to a Recv
 	RepliesLost uint64 // Replier: replies of the handler that could not be written
 	LateReplies uint64 // RequestConn, Requester, Surveyor: replies that arrived after their call had finished
@@ -46,7 +46,6 @@ type Stats struct {
 	Declined uint64 // Replier, Requester: requests declined because of Config.Handling
 }
 
-// counters holds the cumulative fields of Stats.
 type counters struct {
 	dialed, dialFailures               atomic.Uint64
 	accepted, refused, handshakeFailed atomic.Uint64

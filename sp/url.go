@@ -25,7 +25,6 @@ const (
 // maxURL exceeds the length of any valid tls+tcp://host:port, because a DNS name has at most 253 bytes.
 const maxURL = 300
 
-// An address is a parsed URL.
 type address struct {
 	scheme  string // the name in mangos' registry
 	rest    string // host:port for package net; for a mangos transport, everything after ://
@@ -90,7 +89,6 @@ func parseURL(url string, listen bool, tlsConfig *tls.Config) (address, error) {
 	return a, nil
 }
 
-// maxIPCPath is the longest path of a unix socket, in bytes.
 const maxIPCPath = len(syscall.RawSockaddrUnix{}.Path) - 1
 
 // resolveAlias translates NNG's alternative names for a scheme, unless the application has registered a transport
