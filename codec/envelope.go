@@ -196,7 +196,6 @@ func (e *Envelope) checkContent() error {
 	return e.Extras.check(e.Kind)
 }
 
-// checkPreamble checks the magic byte and the version. It returns the error foreign if b is not in a Parley format.
 func checkPreamble(b []byte, magic byte, what string, foreign error) error {
 	if len(b) < 2 || b[0] != magic || b[1] >= versionEnd {
 		return foreign

@@ -235,7 +235,6 @@ func (o *OutboxBatch) checkHead(items int) (field string, err error) {
 	return "", nil
 }
 
-// check validates the item, and advances *next past its sequence numbers.
 func (it *OutboxItem) check(next *uint64) error {
 	if it.Skip > 0 {
 		if it.Reason < SkipGone || it.Reason > SkipLost {

@@ -103,7 +103,6 @@ func (r *reader) flags(field string, value, known uint64) uint64 {
 
 func (r *reader) reserved(size uint64) { r.flags("reserved", r.uint(size), 0) }
 
-// text reads a text of n bytes, and rejects it if wireText would have changed it.
 func (r *reader) text(n uint64) string {
 	if n > MaxText {
 		r.check("text", &LimitError{What: "text", Size: int(n), Limit: MaxText})

@@ -60,7 +60,6 @@ func newSearchTimeouts() await.Backoff {
 	return await.Backoff{Min: 500 * time.Millisecond, Max: 8 * time.Second}
 }
 
-// lackingNames returns the unresponsive homes to list in a receipt or an error.
 func lackingNames(reported []string) []string {
 	if len(reported) == 0 {
 		return []string{wiring.UnknownHomes} // no attempt has finished

@@ -159,7 +159,6 @@ func (x *interest) notifyMatchesLocked(result wiring.TopicResult, revision uint6
 	}
 }
 
-// requestFor returns the number of the search request that must finish before s.Known can return.
 func (x *interest) requestFor(s *Subscription) uint64 {
 	era := x.deps.directory.View().Era
 	x.mu.Lock()

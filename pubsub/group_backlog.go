@@ -115,7 +115,6 @@ type groupBacklog struct {
 	waiters waitQueue      // blocked Publish calls; see publish_backpressure.go
 }
 
-// placeLocked queues j in the backlog for its currently eligible members, or drops j if it cannot be delivered.
 func (x *publisher) placeLocked(j *groupJob) {
 	if x.closed {
 		x.abandonLocked(j, ErrClosed)
@@ -145,7 +144,6 @@ func (x *publisher) placeLocked(j *groupJob) {
 	}
 }
 
-// awaitSubscriberLocked keeps a job for Config.GroupWait after the last member for its topic has left.
 func (x *publisher) awaitSubscriberLocked(j *groupJob) {
 	if j.done != nil || j.notice || x.isOverdueLocked(j) {
 		x.abandonLocked(j, ErrNoSubscribers)
@@ -183,7 +181,6 @@ func (x *publisher) enqueueLocked(j *groupJob, key backlogKey, members []*peer) 
 		}
 	}
 	if j.waiting != nil {
-		// The job is already waiting in this backlog, and keeps its position.
 		return
 	}
 	b := j.backlog

@@ -131,7 +131,6 @@ func (x *interest) add(s selector) uint64 {
 	return x.revision
 }
 
-// remove deletes s after its last subscription has been withdrawn.
 func (x *interest) remove(s selector) {
 	x.mu.Lock()
 	defer x.mu.Unlock()

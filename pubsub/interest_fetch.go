@@ -276,8 +276,6 @@ func (x *publisher) fetchOnceLocked(p *peer) error {
 	return nil
 }
 
-// fetchCallLocked returns the request for the next fetch from p and, if this node is an observer, the duration of the
-// lease.
 func (x *publisher) fetchCallLocked(p *peer) (c codec.TopicCall, lease time.Duration) {
 	c.Op = codec.TopicFetch
 	if x.node.IsObserver() {
@@ -315,8 +313,6 @@ func (x *publisher) requestInterest(p *peer, c codec.TopicCall) (codec.TopicInte
 	return parseInterest(reply)
 }
 
-// installLocked updates the interest of p, and queues the buffered messages, drop reports and retained messages for its
-// new subscriptions.
 func (x *publisher) installLocked(p *peer, in codec.TopicInterest) error {
 	had := p.have
 	x.inheritHeldLocked(p)

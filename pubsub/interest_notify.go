@@ -146,7 +146,6 @@ func (x *interest) notify(w *watcher) {
 		if presence == alive && x.confirm(w, revision) {
 			retry.Reset()
 		} else {
-			// The publisher is down, not listed yet, or has not confirmed.
 			pause = retry.Next()
 		}
 		release()

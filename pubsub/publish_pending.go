@@ -48,7 +48,6 @@ type heldMessage struct {
 	isCounted bool
 }
 
-// missedMessages counts the messages of one topic that were not held.
 type missedMessages struct {
 	count    int
 	atGroups map[string]int // how many of the messages each group has received or already counted as missed
@@ -211,8 +210,6 @@ func (x *publisher) expireHeldLocked(p *peer) {
 	x.dropHeldLocked(p)
 }
 
-// releaseHeldLocked queues the held messages that match the newly fetched interest of p, followed by the counts of
-// missed messages.
 func (x *publisher) releaseHeldLocked(p *peer) {
 	messages, missed := p.held.take(), p.held.missed
 	p.held.missed = nil

@@ -145,7 +145,6 @@ func (x *publisher) batchLimitLocked(p *peer) int {
 	return min(max(p.batchSize, window.MinBatch), p.maxCall, x.cfg.QueueBytes/4)
 }
 
-// tailLocked returns an unsent batch at the end of the queue that has capacity for size more bytes.
 func (x *publisher) tailLocked(p *peer, size int) *batch {
 	limit := x.batchLimitLocked(p)
 	if len(p.batches) == 0 {

@@ -63,7 +63,6 @@ func (k *keptMessages) replace(h codec.TopicHead, body []byte) (m *keptMessage, 
 		k.count++
 		k.bytes += len(body)
 	} else if len(k.all)-k.count == MaxKept {
-		// There are too many tombstones, so evict the oldest.
 		k.remove(slices.IndexFunc(k.all, func(m *keptMessage) bool { return len(m.body) == 0 }))
 	}
 
@@ -137,7 +136,6 @@ func (x *publisher) getsAllStamps(p *peer) bool {
 	return !p.isDeclared || !x.deps.leaves.IsLeaf(p.name)
 }
 
-// supersede discards this node's retained message for topic if it is older than another node's stamp.
 func (x *publisher) supersede(topic string, stamp uint64) {
 	x.mu.Lock()
 	defer x.mu.Unlock()

@@ -71,7 +71,6 @@ func (s *sender) run() {
 	}
 }
 
-// awaitWork blocks until the peer is alive and has a queued batch. It returns false if the peer is removed.
 func (s *sender) awaitWork() bool {
 	p := s.peer
 	for p.ctx.Err() == nil {
@@ -248,7 +247,6 @@ func (s *sender) send(b outgoing) error {
 	return nil
 }
 
-// receive reads the acknowledgments that have arrived, up to the first failure, and returns their number.
 func (s *sender) receive() (answers int, err error) {
 	for {
 		select {

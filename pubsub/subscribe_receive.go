@@ -95,7 +95,6 @@ func (s *source) hasDelivered(instance uint64) bool {
 	return slices.ContainsFunc(s.feeds, func(f *feed) bool { return f.id == instance && f.latest > 0 })
 }
 
-// dropOvertaken replaces the messages in a batch from a superseded instance with drop counts.
 func (x *subscriber) dropOvertaken(from instance, c *peerCall) {
 	c.runs = slices.DeleteFunc(c.runs, (*run).isStampOnly)
 	dropped := 0

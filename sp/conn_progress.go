@@ -16,7 +16,6 @@ func (p *pipe) progress() Progress {
 	return progress
 }
 
-// progressAndEnd is like progress, but also returns the stream offset after the last queued byte.
 func (p *pipe) progressAndEnd() (_ Progress, end uint64) {
 	written, end := p.out.Offsets()
 	progress, known := tcp.Progress(stream.Underlying(p.conn))

@@ -199,7 +199,6 @@ func noProviders(dir Directory, name, role, node string) error {
 	return e
 }
 
-// A namesListener listens on a free port of the node's host, and advertises it under a name until it is closed.
 type namesListener struct {
 	*mangosListener
 	name string

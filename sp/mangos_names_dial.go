@@ -277,7 +277,6 @@ func (f *followedName) offer(p *namedPipe) {
 	}
 }
 
-// countUntried adds n to untried. If no untried provider remains, the application's waiting Dial fails.
 func (f *followedName) countUntried(n int32) {
 	if f.untried.Add(n) == 0 && f.waits.Swap(false) {
 		f.first <- nil

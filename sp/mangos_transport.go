@@ -123,7 +123,6 @@ func (p mangosPipe) Close() error {
 	return p.pipe.Close()
 }
 
-// optOnClose is a private listener option that holds a function for Close to call.
 const optOnClose = "PARLEY-ON-CLOSE"
 
 // onSocketClose arranges for f to be called when sock or the returned listener is closed. mangos notifies only

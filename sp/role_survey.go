@@ -283,7 +283,6 @@ func (sv *Survey) askLocked(a *expectedRespondent) error {
 	return nil
 }
 
-// answer queues an answer that arrived on l. It returns false if the answer is too late.
 func (sv *Survey) answer(l *link, body []byte) bool {
 	a := Answer{Body: append([]byte{}, body...), Remote: l.remote, Peer: l.pipe.peer.name, After: time.Since(sv.began)}
 	sv.mu.Lock()

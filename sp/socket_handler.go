@@ -304,7 +304,6 @@ func (l *link) releaseRequest(size int) {
 	<-l.slots
 }
 
-// intake offers the requests of one reading goroutine to Overlay.Intake.
 type intake struct {
 	in    Inbound
 	run   reading

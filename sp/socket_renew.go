@@ -14,7 +14,6 @@ import (
 	"github.com/parley-mesh/parley/sp/internal/wire"
 )
 
-// errAged is the close cause of a connection whose certificates are about to expire.
 var errAged = errors.New("retired to renew its certificates")
 
 // minRenewInterval is the minimum lifetime of a connection before it is renewed.

@@ -61,7 +61,6 @@ func growBody(old *body, n, limit int) *body {
 	return b
 }
 
-// putBody returns a buffer to the pool of the largest size class that it can serve.
 func putBody(b *body) {
 	b.b = b.b[:cap(b.b)]
 	for class := bodyClasses - 1; class >= 0; class-- {

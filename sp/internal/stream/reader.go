@@ -61,7 +61,6 @@ type Reader struct {
 	interrupts chan struct{} // interrupts the wait for the permit
 }
 
-// ErrInterrupted is returned by Next after Interrupt.
 var ErrInterrupted = errors.New("interrupted")
 
 // NewReader returns a reader of messages up to limit bytes. raw may be nil.
@@ -379,7 +378,6 @@ func (r *Reader) Interrupt() {
 	}
 }
 
-// Resume lets Next wait again after an interrupt.
 func (r *Reader) Resume() {
 	r.hasDeadline = false
 	r.deadline.Lock()

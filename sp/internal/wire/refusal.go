@@ -20,7 +20,6 @@ func Refusal(reason string) []byte {
 	return append(append(header[:], byte(len(reason))), reason...)
 }
 
-// readRefusal reads the rest of a refusal after its header. It returns a *tcp.FullError unless the read fails.
 func readRefusal(c io.Reader) error {
 	var size [1]byte
 	if _, err := io.ReadFull(c, size[:]); err != nil {
