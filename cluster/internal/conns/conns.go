@@ -59,7 +59,6 @@ func (o *Open) Add(conn net.Conn, route Route) {
 	o.routes[conn] = route
 }
 
-// Substitute tracks standIn instead of conn.
 func (o *Open) Substitute(conn, standIn net.Conn) {
 	conn = socketOf(conn)
 	o.mu.Lock()

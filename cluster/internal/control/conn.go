@@ -114,7 +114,6 @@ func (c *Conn) RoundTrip() time.Duration {
 	return c.roundTrip
 }
 
-// AppendFrame appends the encoding of a frame, whose body may be in several parts.
 func AppendFrame(b []byte, kind byte, body ...[]byte) []byte {
 	start := len(b)
 	b = append(b, 0, 0, 0, 0, kind)

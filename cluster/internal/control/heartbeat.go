@@ -7,7 +7,6 @@ import (
 	"github.com/parley-mesh/parley/internal/await"
 )
 
-// Schedule determines when a connection sends heartbeats.
 type Schedule struct {
 	Ticker await.AlignedTicker
 
@@ -16,7 +15,7 @@ type Schedule struct {
 	IdleInterval time.Duration
 }
 
-// SetSchedule sets the heartbeat schedule. It must be called before Run.
+// SetSchedule must be called before Run.
 func (c *Conn) SetSchedule(schedule Schedule) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -49,8 +48,7 @@ func (c *Conn) resetReadDeadlineLocked() {
 	_ = c.conn.SetReadDeadline(time.Now().Add(c.silence))
 }
 
-// sendHeartbeats sends heartbeats until the connection closes. The first is sent immediately, to tell the peer the
-// round-trip time.
+// sendHeartbeats sends the first heartbeat immediately, to tell the peer the round-trip time.
 func (c *Conn) sendHeartbeats(late func(), ended <-chan struct{}) {
 	for {
 		sent := time.Now()
@@ -68,8 +66,7 @@ func (c *Conn) sendHeartbeats(late func(), ended <-chan struct{}) {
 	}
 }
 
-// awaitNextHeartbeat waits until the next heartbeat is due. sent is the time of the previous one. It returns false if
-// the connection closes first.
+// awaitNextHeartbeat returns false if the connection closes first. sent is the time of the previous heartbeat.
 func (c *Conn) awaitNextHeartbeat(sent time.Time, ended <-chan struct{}) bool {
 	c.mu.Lock()
 	heartbeat, interval, ticker := c.heartbeat, c.intervalLocked(), c.schedule.Ticker

@@ -15,7 +15,7 @@ func (d *Dialer) HandlePreamble(ctx context.Context, conn net.Conn, kind byte, b
 	case wire.PreambleSplice:
 		d.serveRelay(ctx, conn, body)
 	default:
-		// The preamble is a token, so this is a callback or a dial-back. Close it if no caller is waiting.
+		// The preamble is a token, so this is a callback or a dial-back.
 		if !d.Expected.Arrive(body, conn) {
 			_ = conn.Close()
 		}
@@ -42,7 +42,6 @@ func (d *Dialer) handlePort(ctx context.Context, conn net.Conn, body []byte) {
 	_ = conn.Close() // usually addressed to an earlier instance at this address
 }
 
-// portOf is like Cluster.Port, but also handles the gossip port.
 func (d *Dialer) portOf(number uint16) func(context.Context, net.Conn) {
 	if number == Gossip {
 		return func(_ context.Context, conn net.Conn) { d.Transport.Accept(conn) }
@@ -50,8 +49,6 @@ func (d *Dialer) portOf(number uint16) func(context.Context, net.Conn) {
 	return d.Cluster.Port(number)
 }
 
-// servePort passes conn to serve, or closes conn if serve is nil. If confirm is set, it first tells the peer whether
-// the port is shared.
 func servePort(ctx context.Context, conn net.Conn, serve func(context.Context, net.Conn), confirm bool) {
 	if serve == nil {
 		if confirm {

@@ -107,7 +107,6 @@ func (d *Dialer) candidatesLocked(r *roster.Record) (addrs []netip.AddrPort) {
 	return addrs
 }
 
-// confidence describes how reliable an address is.
 type confidence int
 
 const (
@@ -142,7 +141,6 @@ func (d *Dialer) chooseLocked(r *roster.Record) (netip.AddrPort, confidence) {
 	hasFamily := slices.ContainsFunc(underlay.NetworksOf(d.Transport.Network), func(p netip.Prefix) bool { return p.Addr().Is4() == isV4 })
 	switch {
 	case !hasFamily:
-		// This host has no address in the main address's IP family.
 		return candidates[signed-1], unknown
 	case rival < 0:
 		return r.Addr, presumed
@@ -182,7 +180,6 @@ func (d *Dialer) PacketAddr(r *roster.Record) netip.AddrPort {
 	return r.Addr
 }
 
-// AwaitAddr is like Addr, but first waits for a search if one is needed.
 func (d *Dialer) AwaitAddr(ctx context.Context, r *roster.Record) netip.AddrPort {
 	d.mu.Lock()
 	_, level := d.chooseLocked(r)

@@ -79,14 +79,12 @@ func parseAnswer(r io.Reader, keys mlnet.Ring) (a answer, _ error) {
 	return a, errHungUp
 }
 
-// readKind returns the next byte, or 0 on error.
 func readKind(r io.Reader) byte {
 	var kind [1]byte
 	_, _ = io.ReadFull(r, kind[:])
 	return kind[0]
 }
 
-// readEncrypted reads and decrypts a message body. It returns nil on error.
 func readEncrypted(r io.Reader, keys mlnet.Ring) []byte {
 	encrypted, err := wire.ReadPreamble(r)
 	if err != nil {

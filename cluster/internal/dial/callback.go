@@ -43,7 +43,6 @@ func (d *Dialer) dialByCallBack(ctx context.Context, q Request) (found, error) {
 	return found{conn, underlay.RouteCallBack, from}, err
 }
 
-// awaitCallBack sends a connect request through all homes of a leaf, and returns the leaf's connection.
 func (d *Dialer) awaitCallBack(ctx context.Context, leaf *roster.Record, request wire.ConnectRequest) (net.Conn, error) {
 	arrived, done := d.Expected.Expect(request.Token)
 	defer done()

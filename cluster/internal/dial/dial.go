@@ -65,7 +65,6 @@ type Cluster interface {
 	Port(number uint16) func(context.Context, net.Conn)
 }
 
-// Home is a member to which this node has a control connection.
 type Home struct {
 	Name      string
 	RoundTrip time.Duration
@@ -126,21 +125,17 @@ func New(cfg Config) *Dialer {
 	}
 }
 
-// SetRelay implements underlay.Paths.
 func (d *Dialer) SetRelay(on bool) { d.relayOff.Store(!on) }
 
-// RelayCounts implements underlay.Paths.
 func (d *Dialer) RelayCounts() (relayed, refused uint64) {
 	return d.Counts.Copied.Load(), d.Counts.CopiesRefused.Load()
 }
 
-// RelayLoad implements underlay.Paths.
 func (d *Dialer) RelayLoad() (copying, limit int) { return d.relaySlots.count(), MaxRelayed }
 
 // Gossip is the port number that denotes the gossip port itself.
 const Gossip = 0
 
-// Request describes a connection to open.
 type Request struct {
 	To   *roster.Record
 	Port uint16
@@ -159,7 +154,6 @@ type Request struct {
 	connectTime time.Duration // timeout for reaching a relay
 }
 
-// use is the purpose of a connection to the gossip port.
 type use int
 
 const (
