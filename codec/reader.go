@@ -30,6 +30,7 @@ func parsed[T any](r *reader, v T) (zero T, _ error) {
 	return v, nil
 }
 
+// check records err as r's error, unless err is nil or r has already failed. An empty field defaults to r.field.
 func (r *reader) check(field string, err error) {
 	if err != nil && r.err == nil {
 		r.b, r.err = nil, &FormatError{What: r.what, Field: cmp.Or(field, r.field), Err: err}

@@ -161,6 +161,7 @@ type unhandledCount struct {
 	isUpperBound bool
 }
 
+// advance adds the messages dropped from the previous batch, and starts counting the next batch, which may be nil.
 func (x *unhandledCount) advance(dropped int, next *run) {
 	x.dropped += dropped
 	x.current = 0

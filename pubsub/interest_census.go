@@ -73,6 +73,8 @@ func (t *Topics) selectorsOf(ctx context.Context, node string) ([]codec.TopicSel
 	return in.Selectors, err
 }
 
+// excludes reports whether this node's policy bars node from group or from subscribing to topic. An empty group or
+// topic is not checked.
 func (t *Topics) excludes(node, group, topic string) bool {
 	if t.node.Identity() == nil || node == t.node.Name() {
 		return false

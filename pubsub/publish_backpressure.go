@@ -190,6 +190,7 @@ func (l *waitQueue) bytesBefore(w *waiter, enough int) (bytes int) {
 	return bytes
 }
 
+// addWaiterLocked adds w to l and returns w. If w is nil, it creates a waiter for size bytes.
 func (x *publisher) addWaiterLocked(l *waitQueue, w *waiter, size int) *waiter {
 	if w == nil {
 		w = &waiter{number: x.nextNumberLocked(), size: size}
@@ -202,6 +203,7 @@ func (x *publisher) addWaiterLocked(l *waitQueue, w *waiter, size int) *waiter {
 	return w
 }
 
+// leave removes w from all its wait queues. w may be nil.
 func (w *waiter) leave() {
 	if w == nil {
 		return

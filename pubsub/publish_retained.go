@@ -81,6 +81,7 @@ func (k *keptMessages) forget(p *peer) {
 	}
 }
 
+// scheduleReplay records that p has missed m and must receive it later. m may be nil.
 func (m *keptMessage) scheduleReplay(p *peer) {
 	if m == nil {
 		return

@@ -135,6 +135,7 @@ func (s *sender) usePipeline() (answered bool, err error) {
 	}
 }
 
+// idle waits for an acknowledgment or a change to the queue. A nonzero delay limits the wait.
 func (s *sender) idle(delay time.Duration) {
 	var over <-chan time.Time
 	if delay > 0 {

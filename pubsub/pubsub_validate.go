@@ -49,6 +49,7 @@ func checkText(s string) error {
 	return codec.ValidTopic(s)
 }
 
+// checkGroup validates a group name of the form "@name". The empty string means no group and is valid.
 func checkGroup(group string) error {
 	if group == "" {
 		return nil

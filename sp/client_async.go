@@ -33,7 +33,7 @@ type Begun struct {
 	conn *RequestConn
 	call pendingCall
 	to   Recipient
-	size int
+	size int  // body size in bytes
 	lent bool // the connection references the caller's body instead of a copy
 }
 

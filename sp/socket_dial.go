@@ -138,6 +138,7 @@ func (d *dialing) keepRenewed(next *link) (l *link, cause error) {
 	return l, cause
 }
 
+// await waits until done is closed or the address is dropped. It returns immediately if done is nil.
 func (d *dialing) await(done <-chan struct{}) {
 	if done != nil {
 		select {

@@ -270,6 +270,8 @@ func stop(t *time.Timer) {
 	}
 }
 
+// cutHops strips the hop count from frame and returns the body. It drops the message and returns nil if the count
+// exceeds limit.
 func (l *link) cutHops(frame []byte, limit int) ([]byte, error) {
 	if hops, body, err := wire.SplitHops(frame); hops <= limit {
 		return body, err

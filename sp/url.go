@@ -89,6 +89,7 @@ func parseURL(url string, listen bool, tlsConfig *tls.Config) (address, error) {
 	return a, nil
 }
 
+// maxIPCPath is the longest path of a unix socket, in bytes.
 const maxIPCPath = len(syscall.RawSockaddrUnix{}.Path) - 1
 
 // resolveAlias translates NNG's alternative names for a scheme, unless the application has registered a transport
