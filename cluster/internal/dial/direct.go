@@ -19,7 +19,6 @@ import (
 // detourSearchRate limits the searches for a direct address when connections arrive through a load balancer.
 var detourSearchRate = pace.Rate{Every: time.Minute, Burst: 1}
 
-// dialDirect connects to the best address of q.To. If that is slow or fails, it searches for another.
 func (d *Dialer) dialDirect(ctx context.Context, q Request) (found, error) {
 	r := q.To
 	d.mu.Lock()
@@ -61,7 +60,6 @@ func (d *Dialer) dialDirect(ctx context.Context, q Request) (found, error) {
 		_, _ = d.awaitSearch(ctx, r) // ignore the error, so that the error of atBest is reported
 		winner := d.known(r).winner
 		if !winner.IsValid() || winner == addr {
-			// The search found only the address that is already being dialed.
 			return found{}, errUntried
 		}
 		return d.dialAt(ctx, q, winner)

@@ -9,14 +9,12 @@ import (
 	"github.com/parley-mesh/parley/internal/net/underlay"
 )
 
-// These errors report the remote end's answer to a preamble.
 var (
 	ErrRefused  = errors.New("it refuses to relay this connection (see its log)")
 	errHungUp   = errors.New("the gossip port closed the connection: the node has restarted, is starting, or is overloaded")
 	errRelayOff = errors.New("relaying is disabled on that node; enable it")
 )
 
-// These errors explain why a leaf cannot be reached.
 var (
 	ErrNoHome       = errors.New("this node is a leaf that currently has no home")
 	errLeafGone     = errors.New("the node is a leaf that is not connected to any home")
@@ -42,7 +40,7 @@ func (e *viaError) Is(target error) bool {
 	return (target == underlay.ErrRelayFull || target == underlay.ErrNoRoute || target == errRelayOff) && errors.Is(e.err, target)
 }
 
-// failedVia wraps err in a viaError, unless err describes the target and not the intermediary.
+// failedVia does not wrap an error that describes the target and not the intermediary.
 func failedVia(via string, err error) error {
 	if err == nil || err == underlay.ErrDirect || err == errNotDirect {
 		return err

@@ -52,7 +52,6 @@ func (d *Dialer) isSealed(m punchSession) bool {
 	return d.Cluster.VerifySeal(m.request.Meet, m.Seal, PurposeMeeting, m.request.Token[:], m.Signed()) == nil
 }
 
-// noteIntroduction records what a home observed about the addresses of this node and peer.
 func (d *Dialer) noteIntroduction(m punchSession, peer *roster.Record) {
 	sameSite := m.isOfOneSite() && d.isSealed(m)
 	d.update(peer, func(p *path) {
@@ -93,7 +92,6 @@ func (d *Dialer) punch(ctx context.Context, m punchSession, peer netip.AddrPort,
 		return nil
 	}
 	if m.isOfTwoFamilies() || !d.isSealed(m) {
-		// The two ends have no common IP family, or the home did not sign the addresses.
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, limit)
@@ -167,7 +165,6 @@ func (d *Dialer) punchAsCaller(ctx context.Context, q Request, m punchSession, l
 	return found{Conn: relayed}, nil
 }
 
-// punchAndGreet returns a punched connection that the leaf has accepted, or nil.
 func (d *Dialer) punchAndGreet(ctx context.Context, m punchSession, limit time.Duration) net.Conn {
 	begun := time.Now()
 	conn := d.punch(ctx, m, m.Leaf, limit)
@@ -209,8 +206,7 @@ func (d *Dialer) punchAsCallee(ctx context.Context, request wire.ConnectRequest,
 	return chosen
 }
 
-// punchAndAnswer dials the caller and accepts the connection. It writes nothing until it has received the expected
-// greeting.
+// punchAndAnswer writes nothing until it has received the expected greeting.
 func (d *Dialer) punchAndAnswer(ctx context.Context, m punchSession) (net.Conn, error) {
 	conn := d.punch(ctx, m, m.Caller, maxPunch)
 	if conn == nil {
@@ -236,7 +232,6 @@ func (d *Dialer) introduce(request wire.ConnectRequest, caller, leaf net.Conn, w
 	d.writeAnswerWithBody(leaf, wire.Meets, i.Append(nil))
 }
 
-// AddrOf converts a TCP address to a netip.AddrPort, without IPv4 mapping or zone.
 func AddrOf(addr net.Addr) netip.AddrPort {
 	tcp, _ := addr.(*net.TCPAddr)
 	at := tcp.AddrPort()

@@ -11,8 +11,6 @@ import (
 	"github.com/parley-mesh/parley/internal/net/underlay"
 )
 
-// dialLeaf connects to a leaf. A member requests a callback, and any other node tries the local network and the
-// homes.
 func (d *Dialer) dialLeaf(ctx context.Context, q Request) (f found, err error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, requestTime, errNoCallBack)
 	defer cancel()
@@ -186,7 +184,6 @@ func (d *Dialer) askHome(ctx context.Context, q Request, home *roster.Record, pl
 		return d.punchAsCaller(ctx, q, m, plan.punchTime(time.Since(begun)), relayed)
 	}
 	if plan != noPunch {
-		// Hole punching was planned, but the home or the leaf declined.
 		d.update(q.To, (*path).notePunchFailed)
 	}
 	if q.DirectOnly {

@@ -36,7 +36,6 @@ type path struct {
 	punchByIPv4  bool // hole punching must use IPv4, because the two ends reached a home over different IP families
 }
 
-// retries tracks the backoff of an operation that keeps failing.
 type retries struct {
 	due      time.Time
 	failures int
@@ -125,7 +124,6 @@ func (d *Dialer) Route(node string) underlay.Route {
 	return underlay.Route{Kind: underlay.RouteDirect, Addr: addr}
 }
 
-// Suspect implements underlay.Paths.
 func (d *Dialer) Suspect(node, via string) {
 	r := d.Cluster.Current(node)
 	switch {
@@ -155,7 +153,6 @@ func (d *Dialer) NoteRecord(previous, r *roster.Record) {
 	switch p := d.paths[r.Key]; {
 	case p == nil || previous == nil:
 	case r.Leaf != previous.Leaf, r.Addr != previous.Addr, r.HomeList.Moves != previous.HomeList.Moves:
-		// The node has moved, so discard everything learned about it.
 		delete(d.paths, r.Key)
 	case r.Alive() && !previous.Alive(), !slices.Equal(r.Addrs(), previous.Addrs()):
 		// Earlier failures may no longer apply, so reset the backoffs.

@@ -26,7 +26,6 @@ const (
 	privateBits = 16 // prefix length that the addresses in one private network usually share
 )
 
-// avoid temporarily makes an intermediary the last choice for reaching r.
 func (d *Dialer) avoid(r *roster.Record, via string) {
 	d.update(r, func(p *path) { p.avoid(via) })
 }
@@ -58,7 +57,6 @@ func (d *Dialer) isAvoided(r *roster.Record, via string) bool {
 	return time.Now().Before(d.pathOfLocked(r).avoided[via])
 }
 
-// Relays implements underlay.Paths.
 func (d *Dialer) Relays(node string) (names []string) {
 	r := d.Cluster.Current(node)
 	if r == nil || d.relayOff.Load() {
@@ -143,7 +141,6 @@ func (d *Dialer) isEnclosed(r *roster.Record) bool {
 	return d.probedTrip(r) == 0 && !seeds.IsPublic(r.Addr.Addr())
 }
 
-// looksLikeGateway reports whether relay has several addresses, one of which is in r's private network.
 func (d *Dialer) looksLikeGateway(relay, r *roster.Record) bool {
 	network := netip.PrefixFrom(r.Addr.Addr(), privateBits)
 	addrs := d.Candidates(relay)

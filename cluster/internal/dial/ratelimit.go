@@ -59,7 +59,6 @@ func (d *Dialer) awaitQueue(ctx context.Context, q Request, name string) error {
 	return wiring.Interrupted(errors.New("waiting for other dials to that node"), await.Cause(ctx))
 }
 
-// awaitIntermediaryQueue applies the rate limit to a dial that falls back to intermediaries.
 func (d *Dialer) awaitIntermediaryQueue(ctx context.Context, q Request) error {
 	if q.queue == intermediaryQueue {
 		// Dial has already waited in this queue.
