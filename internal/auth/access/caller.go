@@ -21,7 +21,7 @@ type Caller struct {
 	Peer     string             // the sender's authenticated name, as returned by identity.Peer.String
 	IsSelf   bool               // the node sent the message to itself, which is always allowed
 
-	isDelegated bool // see OnBehalfOf
+	isDelegated bool
 }
 
 type callerKey struct{}
@@ -62,7 +62,6 @@ type Receiver struct {
 const LostCaller = "message rejected because its sender is not authenticated; " +
 	"a custom Mailbox or Sender must pass on the context that unicast.Messenger provides"
 
-// HasLostCaller reports whether the node has an identity but ctx carries no caller.
 func (r Receiver) HasLostCaller(ctx context.Context) bool {
 	return (r.Identity != nil || r.hasHiddenIdentity) && ctx.Value(callerKey{}) == nil
 }

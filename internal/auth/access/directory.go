@@ -17,7 +17,6 @@ type Directory interface {
 	Providers(ctx context.Context, service string) iter.Seq[map[string]codec.Endpoint]
 }
 
-// These service names select the type of probe.
 const (
 	askIdentity = "identity" // Lookup fails with a *probeAnswer
 	askSecured  = "secured"  // Lookup succeeds if the node has an identity; this works even if a decorator replaces errors

@@ -14,7 +14,6 @@ import (
 	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 )
 
-// Reasons why a node certificate is rejected or not issued.
 var (
 	ErrRevoked       = errors.New(wiretext.Revoked)
 	ErrUnknownGrant  = errors.New(wiretext.UnknownInvitation)
@@ -97,8 +96,6 @@ func (s *State) checkStanding(p *NodeCert) error {
 	return nil
 }
 
-// keysOf returns the keys that have used a single-name grant. Keys listed in the charter take precedence over those
-// in the register.
 func (s *State) keysOf(grant ID) []Key {
 	if keys := s.charter.Grants[grant].Keys; len(keys) > 0 {
 		return keys

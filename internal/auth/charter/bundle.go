@@ -25,7 +25,6 @@ func (b Bundle) IsZero() bool {
 	return len(b.Editions)+len(b.NodeCerts)+len(b.Secrets) == 0 && b.Delta == nil
 }
 
-// Public returns the bundle without its secrets.
 func (b Bundle) Public() Bundle {
 	b.Secrets = nil
 	return b

@@ -46,7 +46,6 @@ const Lifetime = 30 * 24 * time.Hour
 // exceed the previous stamp.
 type Stamp int64
 
-// Time returns the approximate time of the decision.
 func (s Stamp) Time() time.Time { return time.UnixMilli(int64(s)) }
 
 // Charter records the CA's decisions. A CA never removes a published decision, so any two of its charters can be merged
@@ -209,7 +208,6 @@ func mergeCharters(charters ...*Charter) *Charter {
 	return all
 }
 
-// merge combines g with the copy of the same grant from another edition.
 func (g Grant) merge(other Grant) Grant {
 	g.Closed = g.Closed || other.Closed
 	g.Keys = union(g.Keys, other.Keys, Key.compare)

@@ -94,7 +94,6 @@ func hasPlausibleSize(entries []byte) bool {
 	return len(entries) <= maxEdition && values <= min(maxValues, freeValues+len(entries)/minEntrySize)
 }
 
-// Follows reports whether the state with the given digest is a recent predecessor of s.
 func (s *State) Follows(earlier Digest) bool { return len(s.history.since(earlier)) > 0 }
 
 // Predecessors returns the digests of up to count of the most recent predecessors of s, newest first.

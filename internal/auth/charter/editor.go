@@ -31,13 +31,12 @@ type Editor struct {
 	newKey    bool // the next edition gets a new gossip key
 	allKeys   bool // the next edition lists all keys in the register
 
-	// byName indexes the draft's grants. It is rebuilt when draft differs from indexed.
 	byName  map[string][]ID
 	indexed *Charter
 }
 
-// grantsNamed returns the draft's grants for a name or pattern, in no particular order. It builds an index once per
-// draft, so that a command with thousands of names takes linear time.
+// grantsNamed uses an index, so that a command with thousands of names takes linear time. The result is in no
+// particular order.
 func (d *Editor) grantsNamed(name string) []ID {
 	if d.indexed != d.draft {
 		d.byName, d.indexed = make(map[string][]ID), d.draft
@@ -55,7 +54,6 @@ func (d *Editor) insert(id ID, g Grant) {
 	d.draft.Grants[id] = g
 }
 
-// NewEditor returns an Editor without a charter.
 func NewEditor(a Authority) *Editor {
 	return &Editor{
 		authority: a,

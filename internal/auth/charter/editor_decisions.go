@@ -14,7 +14,6 @@ import (
 	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 )
 
-// Reasons why an Editor rejects a decision.
 var (
 	ErrAdmitted    = errors.New(wiretext.NameAdmitted)
 	ErrUnknownName = errors.New("the charter has no node with that name")
@@ -29,8 +28,6 @@ type Terms struct {
 }
 
 // Invite adds an invitation. It replaces an unused or contested invitation for the same single name.
-//
-// It returns ErrAdmitted if a node already has the name, or an error if the terms are malformed.
 func (d *Editor) Invite(t Terms) (Invitation, error) {
 	if err := validSeeds(t.Seeds); err != nil {
 		return Invitation{}, err
@@ -56,8 +53,6 @@ func (d *Editor) Admit(name string, key Key, tags map[string]string) (*NodeCert,
 
 // Adopt admits the name, key and tags of a valid certificate that was signed by this CA or by one added with Trust.
 // The node then renews its certificate automatically.
-//
-// It returns ErrAdmitted, ErrRevoked, or the reason why the certificate is invalid.
 func (d *Editor) Adopt(cert *x509.Certificate) error {
 	options := x509.VerifyOptions{Roots: x509.NewCertPool(), KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageAny}}
 	options.Roots.AddCert(d.authority.Certificate)
@@ -149,7 +144,6 @@ func (d *Editor) Withdraw(grant ID) error {
 	return nil
 }
 
-// dismiss removes the issuer role from all grants of name. A grant that is already dismissed keeps its stamp.
 func (d *Editor) dismiss(name string) {
 	for _, id := range d.grantsNamed(name) {
 		g := d.draft.Grants[id]
@@ -163,8 +157,6 @@ func (d *Editor) dismiss(name string) {
 	}
 }
 
-// SetIssuer gives a node the issuer role or removes it. It returns ErrUnknownName unless the charter has an unrevoked
-// grant for exactly that name.
 func (d *Editor) SetIssuer(name string, issues bool) error {
 	id, found := d.grantOf(name)
 	if !found {
