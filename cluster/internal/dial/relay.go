@@ -33,7 +33,6 @@ func (d *Dialer) dialMember(ctx context.Context, q Request) (found, error) {
 	return d.preferDirect(ctx, q, d.dialDirect, d.dialThroughRelays)
 }
 
-// preferDirect races a direct route against relayed ones, and reports each failure to the callbacks in q.
 func (d *Dialer) preferDirect(ctx context.Context, q Request, direct, relayed dialFunc) (found, error) {
 	report := func(ctx context.Context, failed func(error), err error) {
 		switch {
@@ -119,7 +118,7 @@ func (d *Dialer) dialThroughRelay(ctx context.Context, q Request, name string) (
 	return f, failedVia(name, err)
 }
 
-// mayRelay reports whether r can act as a relay. It excludes leaves, which are often laptops on slow links.
+// mayRelay excludes leaves, which are often laptops on slow links.
 func mayRelay(r *roster.Record) bool {
 	return r.Alive() && !r.Leaf && !r.Observer && wire.HasOnePort(r.Instance)
 }

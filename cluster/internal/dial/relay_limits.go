@@ -62,14 +62,11 @@ func (c *relaySlots) count() int {
 // connections.
 var relayFullDelays = []time.Duration{100 * time.Millisecond, 300 * time.Millisecond, time.Second}
 
-// AddIdle implements underlay.Paths.
 func (d *Dialer) AddIdle(closeIdle func(via string)) (remove func()) {
 	d.idlers.Store(&closeIdle, nil)
 	return func() { d.idlers.Delete(&closeIdle) }
 }
 
-// retryIfFull calls dial, and retries it while via is full. Before each retry, it closes this node's idle connections
-// through via.
 func (d *Dialer) retryIfFull(ctx context.Context, q Request, via *roster.Record, dial func() (found, error)) (found, error) {
 	f, err := dial()
 	for _, pause := range relayFullDelays {

@@ -148,7 +148,6 @@ func isPortOf(r *roster.Record, service string, port uint16) bool {
 	return err == nil && at.Port() == port
 }
 
-// admitRelay verifies a connect request, and returns its target.
 func (d *Dialer) admitRelay(request wire.ConnectRequest) (*roster.Record, error) {
 	self := d.Cluster.Self()
 	if !isForMember(request) && (request.Meet != self.Name || !self.Home) {
@@ -163,7 +162,6 @@ func (d *Dialer) admitRelay(request wire.ConnectRequest) (*roster.Record, error)
 		// The target is unknown here, or is an earlier instance of this node.
 		return nil, underlay.ErrNoRoute
 	case isForMember(request) && (!mayRelay(to) || !mayRelay(self)), !isForMember(request) && !to.Leaf:
-		// A member relays only to a live member, and a home only to a leaf.
 		return nil, underlay.ErrNoRoute
 	}
 	return to, d.Cluster.CheckRelay(request, to)
@@ -206,7 +204,6 @@ func onHangUp(conn net.Conn, f func()) (stop func()) {
 	}
 }
 
-// awaitKind is like readKind, but closes conn when ctx is done or requestTime has passed.
 func awaitKind(ctx context.Context, conn net.Conn) byte {
 	ctx, cancel := context.WithTimeout(ctx, requestTime)
 	defer cancel()

@@ -42,8 +42,6 @@ func (d *Dialer) NewConnectRequest(to *roster.Record, port uint16, meet string) 
 
 var errRequestSeen = errors.New("duplicate request, or too many requests")
 
-// acceptRequest returns nil if a connect request is authentic, recent, not a duplicate, and within its caller's rate
-// limit.
 func (d *Dialer) acceptRequest(request wire.ConnectRequest) error {
 	if err := d.Cluster.VerifySeal(request.From, request.Seal, PurposeConnect, request.Signed()); err != nil {
 		return err

@@ -75,7 +75,6 @@ func (d *Dialer) searchIfDueLocked(r *roster.Record) *search {
 	return d.startSearchLocked(r, p, candidates)
 }
 
-// awaitSearch waits for a search, and returns the address at which it verified r.
 func (d *Dialer) awaitSearch(ctx context.Context, r *roster.Record) (netip.AddrPort, error) {
 	asked := time.Now()
 	err := errUntried
@@ -147,7 +146,6 @@ type proof struct{}
 
 func (proof) Close() error { return nil }
 
-// raceCandidates returns the first address at which r's name and instance are verified.
 func (d *Dialer) raceCandidates(r *roster.Record, candidates []netip.AddrPort) (netip.AddrPort, error) {
 	var attempts []dialrace.Attempt[proof]
 	for _, addr := range candidates {

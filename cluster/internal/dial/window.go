@@ -21,8 +21,8 @@ type window struct {
 	size, used  int
 	waiting     []chan struct{} // the newest is served first, because its caller has the most time left
 	hasShrunk   bool
-	relayed     int  // number of dials made for other nodes
-	isThrottled bool // see Dialer.throttle
+	relayed     int // number of dials made for other nodes
+	isThrottled bool
 }
 
 func newWindow() *window { return &window{size: 1} }

@@ -114,7 +114,6 @@ func (m *Aged) dropLocked() bool {
 	return true
 }
 
-// Set implements Replica.
 func (m *Aged) Set(key string, value []byte) ([]byte, error) {
 	return m.write(entry{Key: []byte(key), Value: value})
 }
@@ -189,7 +188,7 @@ func parseAged(b []byte) (sent uint64, list []byte, err error) {
 	return sent, list, checkEntries(list, isAged)
 }
 
-// Merge implements Replica. It returns an error for entries that are too far in the future, but applies the others.
+// Merge returns an error for entries that are too far in the future, but applies the others.
 func (m *Aged) Merge(b []byte) error {
 	sent, list, err := parseAged(b)
 	if err != nil {
@@ -233,21 +232,18 @@ func (m *Aged) Merge(b []byte) error {
 	return err
 }
 
-// Snapshot implements Replica.
 func (m *Aged) Snapshot() []byte { return m.Diff(nil) }
 
-// Summary implements Replica.
 func (m *Aged) Summary() []byte {
 	m.mu.RLock()
 	defer m.mu.RUnlock()
 	return m.generations.summary()
 }
 
-// Diff implements Replica.
 func (m *Aged) Diff(summary []byte) []byte { return whole(m, summary) }
 
-// Slices implements Replica. A requester that lacks no entries still gets this replica's time, to check its own clock
-// against.
+// Slices gives this replica's time even to a requester that lacks no entries, so that the requester can check its own
+// clock.
 func (m *Aged) Slices(summary []byte, size int) (total int, next func() []byte) {
 	m.mu.Lock()
 	now := m.expireLocked()
@@ -260,7 +256,6 @@ func (m *Aged) Slices(summary []byte, size int) (total int, next func() []byte) 
 	return sliceWanted(head, v, own.lackedBy(summary), size)
 }
 
-// Identify implements Replica.
 func (*Aged) Identify(change []byte) (key string, rank uint64, ok bool) {
 	return identify(formatAgedChange, change)
 }
@@ -268,21 +263,18 @@ func (*Aged) Identify(change []byte) (key string, rank uint64, ok bool) {
 // agedChunkHead is the size of the timestamp that precedes a chunk's entries.
 const agedChunkHead = 8
 
-// Chunks implements mapfile.Source.
 func (m *Aged) Chunks(round uint64) iter.Seq[[]byte] {
 	return m.chunks(round, func(b []byte) []byte {
 		return binary.BigEndian.AppendUint64(b, m.clock.last)
 	})
 }
 
-// SavedSize implements mapfile.Source.
 func (m *Aged) SavedSize() int {
 	m.mu.RLock()
 	defer m.mu.RUnlock()
 	return m.held
 }
 
-// Check implements mapfile.Source.
 func (*Aged) Check(chunk []byte) error {
 	if len(chunk) < agedChunkHead || binary.BigEndian.Uint64(chunk) > maxStamp {
 		return errMalformed
@@ -290,7 +282,6 @@ func (*Aged) Check(chunk []byte) error {
 	return checkEntries(chunk[agedChunkHead:], isAged)
 }
 
-// Restore implements mapfile.Source.
 func (m *Aged) Restore(chunk []byte) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
