@@ -50,6 +50,7 @@ func TestEveryFieldIsExportedOrExcused(t *testing.T) {
 	seen := map[string]bool{
 		"api.HTTPStats":   true, // see TestEveryHTTPFieldIsExported in package agent
 		"inbox.Stats":     true, // converted to outbox.InboxStats, so the compiler checks that the fields are the same
+		"share.Stats":     true, // converted to cluster.SharedStats in the same way
 		"raftstore.Stats": true, // its sizes are exported through replication.Status
 	}
 	synctest.Test(t, func(t *testing.T) {
