@@ -33,8 +33,8 @@ type Stats struct {
 	HandlerPanics uint64 // calls that panicked
 	Dropped       uint64 // dropped without a response: queue full, closing, no handler, or superseded after the sender restarted
 	Malformed     uint64 // unreadable or invalid messages
-	Unproven      uint64 // subset of Malformed whose signature does not match the sender's name
-	Old           uint64 // subset of Malformed: gossip rejected as too old, because of a possible replay or a slow clock
+	Unproven      uint64 // messages whose signature does not match the sender's name; usually also counted in Malformed
+	Old           uint64 // gossip rejected as too old, because of a possible replay or a slow clock; usually also counted in Malformed
 	Forbidden     uint64 // rejected by this node's policy
 
 	QueueMessages  int // messages currently waiting for the handler

@@ -24,7 +24,8 @@ import (
 //
 //   - If there is no answer, the peer is unresponsive, and all its links are aborted.
 //   - If there is an answer, only the link is silent, perhaps because a firewall has dropped its state, and the link
-//     is replaced. This happens at most once a minute, because the peer may also just have paused reading under load.
+//     is replaced. The peer may also just have paused reading under load, so the next replacement waits for a minute
+//     or for a successful ping.
 //
 // A slow peer must not be mistaken for a silent one. Each step therefore waits a few round trips if that is longer than
 // a Heartbeat. The check is canceled when any data arrives from the peer, or when watchTransfers finds a slow transfer
