@@ -33,7 +33,6 @@ func (d *Editor) KeyBacklog() int {
 	return len(d.unlisted())
 }
 
-// unlisted returns the used grants whose keys are missing from the draft, oldest first.
 func (d *Editor) unlisted() (grants []ID) {
 	for id, g := range d.draft.Grants {
 		if len(g.Keys) == 0 && len(d.state.keysOf(id)) > 0 {

@@ -30,7 +30,6 @@ const (
 	partLists  // Serials, Copies and Trusted
 )
 
-// since returns the steps that lead from the state with the given digest to the current one, or nil.
 func (h history) since(base Digest) []step {
 	for i, step := range slices.Backward(h) {
 		if step.base == base {

@@ -41,7 +41,6 @@ type Invitation struct {
 
 func (i Invitation) String() string { return "the invitation for " + i.Name }
 
-// Reveal returns the invitation's secret text, which ParseInvitation accepts.
 func (i Invitation) Reveal() string {
 	b := slices.Concat(i.pin[:], i.secret[:])
 	b = appendFields(b, i.Cluster, i.Name)
@@ -55,7 +54,6 @@ func HasInvitation(text string) bool {
 	return strings.Contains(strings.ToLower(text), invitationPrefix)
 }
 
-// ErrDamaged means that the text of an invitation was truncated or altered.
 var ErrDamaged = errors.New("the invitation is truncated or altered, possibly by an email client; copy the whole invitation again")
 
 // ParseInvitation parses the text of an invitation. It ignores any text before the prefix, as well as white space and
@@ -87,8 +85,7 @@ func ParseInvitation(text string) (Invitation, error) {
 	return i, nil
 }
 
-// dropWrapping is a strings.Map function that removes the characters that editors, shells and mail programs insert
-// around and into a long word.
+// dropWrapping removes the characters that editors, shells and mail programs insert around and into a long word.
 func dropWrapping(r rune) rune {
 	if unicode.In(r, unicode.White_Space, unicode.Quotation_Mark, unicode.Cf) || strings.ContainsRune("`<>\\=.,;", r) {
 		return -1
@@ -127,7 +124,6 @@ func (i Invitation) key() ed25519.PrivateKey {
 
 func (i Invitation) Grant() ID { return KeyOf(i.key().Public()).id() }
 
-// Pins reports whether the invitation was created by the given CA.
 func (i Invitation) Pins(authority *x509.Certificate) bool { return pinOf(authority) == i.pin }
 
 func pinOf(authority *x509.Certificate) [pinSize]byte {

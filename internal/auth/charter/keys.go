@@ -66,14 +66,12 @@ func (id ID) MarshalText() ([]byte, error)     { return []byte(id.String()), nil
 func (id *ID) UnmarshalText(text []byte) error { return decodeHex(id[:], text) }
 func (id ID) compare(other ID) int             { return bytes.Compare(id[:], other[:]) }
 
-// Digest is a SHA-256 hash.
 type Digest [sha256.Size]byte
 
 func (d Digest) MarshalText() ([]byte, error)     { return hex.AppendEncode(nil, d[:]), nil }
 func (d *Digest) UnmarshalText(text []byte) error { return decodeHex(d[:], text) }
 func (d Digest) compare(other Digest) int         { return bytes.Compare(d[:], other[:]) }
 
-// Short returns an abbreviated hexadecimal form for messages and reports.
 func (d Digest) Short() string { return hex.EncodeToString(d[:6]) }
 
 func decodeHex(into, text []byte) error {

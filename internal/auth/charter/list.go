@@ -6,7 +6,6 @@ import (
 	"time"
 )
 
-// Condition is the current status of a grant.
 type Condition string
 
 const (
@@ -51,8 +50,6 @@ func (s *State) List(now time.Time) (entries []Entry) {
 	return entries
 }
 
-// EntriesOf returns the entries of List for one name or pattern. For a single name, it uses an index instead of
-// scanning the charter.
 func (s *State) EntriesOf(name string, now time.Time) []Entry {
 	if IsPattern(name) {
 		return slices.DeleteFunc(s.List(now), func(e Entry) bool { return e.Name != name })
@@ -109,7 +106,6 @@ func (s *State) entryOf(id ID, now time.Time) Entry {
 	return e
 }
 
-// Contested returns the names whose invitation was used twice, sorted.
 func (s *State) Contested() (names []string) {
 	for _, id := range s.named {
 		if len(s.keysOf(id)) <= 1 || s.charter.isRevoked(id) {

@@ -90,7 +90,6 @@ func (s *State) supersededAt(name string, grant ID, keysOf func(ID) []Key) Stamp
 	return s.charter.Grants[rival].Stamp
 }
 
-// checkNameIsFree returns an error if a new node may not claim name with the given grant.
 func (s *State) checkNameIsFree(name string, grant ID) error {
 	owner, found := s.ownerOf(name)
 	switch {
@@ -111,7 +110,6 @@ func (s *State) hasRival(grant ID) bool {
 	return slices.ContainsFunc(s.grantsNamed(name), isOther) || slices.ContainsFunc(s.patterns, covers)
 }
 
-// sharesName reports whether another grant for the same single name has been used, and is not revoked.
 func (s *State) sharesName(grant ID) bool {
 	return slices.ContainsFunc(s.grantsNamed(s.charter.Grants[grant].Name), func(id ID) bool {
 		return id != grant && !s.charter.isRevoked(id) && len(s.keysOf(id)) > 0

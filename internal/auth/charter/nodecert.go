@@ -100,8 +100,7 @@ func (p *NodeCert) serial() []byte {
 
 func (p *NodeCert) Serial() string { return hex.EncodeToString(p.serial()) }
 
-// grantOfSerial extracts the grant ID from a serial number. It returns the zero ID if the serial number does not have
-// the format above.
+// grantOfSerial returns the zero ID if the serial number does not have the format above.
 func grantOfSerial(serial string) (grant ID) {
 	if digits, marked := strings.CutPrefix(serial, "50"); marked && len(serial) == 2*serialSize {
 		_ = grant.UnmarshalText([]byte(digits[:2*len(grant)])) // cannot fail: serial numbers are hexadecimal

@@ -54,7 +54,6 @@ type publicKeyInfo struct {
 	Key       asn1.BitString
 }
 
-// DER returns p encoded as an X.509 certificate.
 func (p *NodeCert) DER() []byte {
 	return marshal(certificate{asn1.RawValue{FullBytes: p.tbsCertificate()}, p.algorithm(), bits(p.signature)})
 }

@@ -6,7 +6,6 @@ import (
 	"slices"
 )
 
-// ChangeKind classifies a decision of the CA.
 type ChangeKind string
 
 // The kinds of a Change. Each reads as a phrase, followed by the name if the change has one.
@@ -143,7 +142,6 @@ func (d *Editor) DropConflicts(cluster *State, members []string) (names []string
 	return slices.Compact(names), d.restartFrom(cluster, draft)
 }
 
-// hasHolder reports whether the cluster has admitted a node with that name, and no replica has revoked the name.
 func (d *Editor) hasHolder(cluster *State, name string) bool {
 	id, named := cluster.ownerOf(name)
 	claims := max(len(cluster.keysOf(id)), len(d.state.keysOf(id)))
@@ -163,8 +161,6 @@ func (c *Charter) dropInvitation(grant ID, cluster *State) {
 	}
 }
 
-// restartFrom replaces the Editor's editions with the cluster's, and signs draft if it has decisions that the cluster
-// lacks.
 func (d *Editor) restartFrom(cluster *State, draft *Charter) error {
 	own := d.state.MissingFrom(nil)
 	own.Editions = nil
