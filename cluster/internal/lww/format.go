@@ -39,7 +39,6 @@ var (
 	errMalformed = errors.New("the data is not a map, or is damaged")
 )
 
-// entrySize returns the encoded size of e, or 0 for the zero entry.
 func entrySize(e entry) int {
 	if e.Stamp == 0 {
 		return 0
@@ -77,7 +76,6 @@ func entryHash(e entry) uint64 {
 	return binary.BigEndian.Uint64(h.Sum(buffer))
 }
 
-// cutEntry decodes the first entry in b and returns the remainder. ok is false if the entry is malformed.
 func cutEntry(b []byte) (e entry, rest []byte, ok bool) {
 	if len(b) < entryHead {
 		return e, nil, false
@@ -105,7 +103,7 @@ func cutEntry(b []byte) (e entry, rest []byte, ok bool) {
 	return e, b[valueSize:], true
 }
 
-// cutUvarint decodes the first uvarint in b and returns the remainder, or 0 and nil if it is malformed.
+// cutUvarint returns 0 and nil if b is malformed.
 func cutUvarint(b []byte) (number uint64, rest []byte) {
 	number, size := binary.Uvarint(b)
 	if size <= 0 {

@@ -23,7 +23,6 @@ import (
 // MaxKey is the maximum size of a key in bytes.
 const MaxKey = 1024
 
-// Config holds a replica's limits, clocks and logger.
 type Config struct {
 	MaxWritten int // maximum size to which local writes may grow the map
 	MaxMerged  int // maximum size to which merges may grow the map

@@ -44,10 +44,8 @@ func NewOwned(config Config, self Owner, roster Roster) *Owned {
 	return m
 }
 
-// ErrReleased is returned by writes after Release.
 var ErrReleased = errors.New("the owner has released its keys")
 
-// Set implements Replica.
 func (m *Owned) Set(key string, value []byte) ([]byte, error) {
 	return m.write(entry{Key: []byte(key), Value: value})
 }
@@ -85,7 +83,6 @@ func (m *Owned) write(e entry) (change []byte, err error) {
 	return ownedChange(own.claim, e), nil
 }
 
-// refuseDeletionLocked returns an error that identifies e's owner, or nil for the zero entry.
 func (m *Owned) refuseDeletionLocked(e entry) error {
 	if e.Stamp == 0 {
 		return nil

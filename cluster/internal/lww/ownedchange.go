@@ -29,7 +29,6 @@ func ownedChange(c claim, e entry) []byte {
 	return append(append(b, e.Key...), e.Value...)
 }
 
-// parseOwnedChange decodes the result of ownedChange. ok is false for any other input.
 func parseOwnedChange(b []byte) (c claim, e entry, ok bool) {
 	if len(b) < ownedChangeHead || b[0] != formatOwnedChange {
 		return c, e, false
@@ -46,8 +45,7 @@ func parseOwnedChange(b []byte) (c claim, e entry, ok bool) {
 	return c, e, !e.Deleted || len(e.Value) == 0
 }
 
-// Identify implements Replica. The key includes Owner.Opening, because stamps are not comparable after the owner
-// reopens the map.
+// Identify includes Owner.Opening in the key, because stamps are not comparable after the owner reopens the map.
 func (*Owned) Identify(change []byte) (key string, rank uint64, ok bool) {
 	c, e, ok := parseOwnedChange(change)
 	if !ok {

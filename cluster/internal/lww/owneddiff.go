@@ -2,10 +2,8 @@ package lww
 
 import "slices"
 
-// Snapshot implements Replica.
 func (m *Owned) Snapshot() []byte { return m.Diff(nil) }
 
-// Summary implements Replica.
 func (m *Owned) Summary() []byte {
 	m.mu.RLock()
 	defer m.mu.RUnlock()
@@ -24,7 +22,6 @@ func (m *Owned) allSumsLocked() *sums {
 	return all
 }
 
-// Diff implements Replica.
 func (m *Owned) Diff(summary []byte) []byte { return whole(m, summary) }
 
 // A slice of an Owned map contains whole buckets, because only a whole bucket shows what an owner has deleted. A slice
@@ -34,7 +31,6 @@ const (
 	minPart        = 5 * partHead // minimum slice bytes per owner, because each slice repeats all part headers
 )
 
-// Slices implements Replica.
 func (m *Owned) Slices(summary []byte, size int) (total int, next func() []byte) {
 	m.mu.RLock()
 	buckets := m.allSumsLocked().differing(summary)

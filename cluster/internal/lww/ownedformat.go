@@ -28,7 +28,6 @@ type claim struct {
 // covers reports whether e could have been written at or before the claim.
 func (c claim) covers(e entry) bool { return isAgeless(e) && e.Stamp <= c.stamp }
 
-// part holds some of one owner's entries.
 type part struct {
 	claim
 	exact bucketSet // buckets for which list contains exactly the claimed state
@@ -50,7 +49,6 @@ func appendPartHead(b []byte, c claim, exact bool, listSize int) []byte {
 	return binary.BigEndian.AppendUint32(append(b, flag), uint32(listSize))
 }
 
-// cutPart decodes the first part in b and returns the remainder. ok is false if its header is malformed.
 func cutPart(b []byte, buckets bucketSet) (p part, rest []byte, ok bool) {
 	if len(b) < partHead {
 		return p, nil, false

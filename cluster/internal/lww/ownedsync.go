@@ -6,7 +6,6 @@ import (
 	"slices"
 )
 
-// Merge implements Replica.
 func (m *Owned) Merge(b []byte) error {
 	if len(b) == 0 {
 		return nil
@@ -18,8 +17,7 @@ func (m *Owned) Merge(b []byte) error {
 	return m.mergeParts(parts)
 }
 
-// mergeParts applies parts. It adds entries before pruning, so that readers never miss a key that was only
-// overwritten.
+// mergeParts adds entries before pruning, so that readers never miss a key that was only overwritten.
 func (m *Owned) mergeParts(parts iter.Seq[part]) (err error) {
 	unsettled := make(map[*section]part)
 	for p := range parts {

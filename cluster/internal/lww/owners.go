@@ -136,7 +136,6 @@ func (m *Owned) review() (waited []part) {
 			waited = append(waited, m.setStateLocked(s, present)...)
 		case listed: // unchanged
 		case s.state == present, s.state == awaited && now-s.since >= awaitTime:
-			// The owner is no longer listed, or did not appear in time.
 			gone = append(gone, s)
 		default:
 			unlisted = append(unlisted, s)

@@ -17,14 +17,12 @@ type Plain struct {
 	dead int // bytes used by tombstones
 }
 
-// NewPlain returns an empty map.
 func NewPlain(config Config) *Plain {
 	m := new(Plain)
 	m.init(config)
 	return m
 }
 
-// Set implements Replica.
 func (m *Plain) Set(key string, value []byte) ([]byte, error) {
 	return m.write(entry{Key: []byte(key), Value: value})
 }
@@ -90,7 +88,6 @@ func (m *Plain) putLocked(old, e entry, now uint64) {
 	m.replaceLocked(old, e, entry{})
 }
 
-// Merge implements Replica.
 func (m *Plain) Merge(b []byte) error {
 	if len(b) == 0 {
 		return nil
@@ -141,20 +138,16 @@ func (f *futureWrite) report(config Config) {
 	}
 }
 
-// Snapshot implements Replica.
 func (m *Plain) Snapshot() []byte { return m.Diff(nil) }
 
-// Summary implements Replica.
 func (m *Plain) Summary() []byte {
 	m.mu.RLock()
 	defer m.mu.RUnlock()
 	return m.sums.summary(keysPerSum)
 }
 
-// Diff implements Replica.
 func (m *Plain) Diff(summary []byte) []byte { return whole(m, summary) }
 
-// Slices implements Replica.
 func (m *Plain) Slices(summary []byte, size int) (total int, next func() []byte) {
 	m.mu.RLock()
 	buckets, v := m.sums.differing(summary), m.clone(nil)
@@ -170,23 +163,19 @@ func (m *Plain) Slices(summary []byte, size int) (total int, next func() []byte)
 	return total, next
 }
 
-// Identify implements Replica.
 func (*Plain) Identify(change []byte) (key string, rank uint64, ok bool) {
 	return identify(formatPlain, change)
 }
 
-// Chunks implements mapfile.Source. A chunk is a list of entries.
+// A chunk is a list of entries.
 func (m *Plain) Chunks(round uint64) iter.Seq[[]byte] {
 	return m.chunks(round, func(b []byte) []byte { return b })
 }
 
-// SavedSize implements mapfile.Source.
 func (m *Plain) SavedSize() int { return m.Size() }
 
-// Check implements mapfile.Source.
 func (*Plain) Check(chunk []byte) error { return checkEntries(chunk, isAgeless) }
 
-// Restore implements mapfile.Source.
 func (m *Plain) Restore(chunk []byte) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
