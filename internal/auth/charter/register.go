@@ -46,7 +46,6 @@ func compareSlots(a, b *NodeCert) int {
 	return cmp.Or(a.Key.compare(b.Key), a.issuer.compare(b.issuer))
 }
 
-// compareExpiry orders certificates that have the same key and issuer.
 func compareExpiry(a, b *NodeCert) int {
 	return cmp.Or(cmp.Compare(a.until, b.until), bytes.Compare(a.signature, b.signature))
 }
@@ -58,8 +57,6 @@ func (r *register) keys(grant ID) (keys []Key) {
 	return slices.CompactFunc(keys, Key.Equal)
 }
 
-// wants reports whether p should be added to the register. If there is an entry for p's key and issuer, p must be
-// newer. Otherwise p must not take the grant beyond maxClaims keys.
 func (r *register) wants(p *NodeCert) bool {
 	known := r.certsOf(p.Grant)
 	if i, found := slices.BinarySearchFunc(known, p, compareSlots); found {

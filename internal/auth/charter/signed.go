@@ -15,7 +15,6 @@ const (
 	maxForks     = 64
 )
 
-// Reasons why an edition is rejected.
 var (
 	ErrNotSigned = errors.New("the charter is not signed by any CA in ca.crt")
 	ErrReplaced  = errors.New("the CA that signed the charter has been replaced; use its successor")

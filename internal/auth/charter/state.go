@@ -17,8 +17,8 @@ type State struct {
 	anchors []*x509.Certificate // the CAs in ca.crt
 
 	editions     editions
-	charter      *Charter          // union of the editions
-	named        []ID              // see grantsByName
+	charter      *Charter // union of the editions
+	named        []ID
 	patterns     []string          // unrevoked patterns
 	issuerGrants []ID              // grants of current and former issuers, sorted
 	secrets      map[Digest][]byte // gossip secrets that the editions refer to
@@ -48,7 +48,6 @@ func (s *State) Forked() bool { return len(s.editions) > 1 }
 // Restrictions returns a counter that increases whenever a previously accepted certificate may have become invalid.
 func (s *State) Restrictions() uint64 { return s.restrictions }
 
-// Digest returns a hash that identifies the set of editions.
 func (s *State) Digest() Digest { return s.Summary().Digest() }
 
 func digestOfEditions(ids []byte) Digest { return digestOf("editions", ids) }
@@ -215,7 +214,6 @@ func (s *State) GossipKey() []byte {
 	return key[:]
 }
 
-// LacksGossipKey reports whether there is a charter and one of its secrets has not arrived yet.
 func (s *State) LacksGossipKey() bool { return s.Exists() && s.GossipKey() == nil }
 
 type candidate struct {

@@ -103,7 +103,6 @@ func (h *Store) change(f func()) {
 	}
 }
 
-// Merge merges b into the current state; see [State.Merge].
 func (h *Store) Merge(b Bundle) (added Bundle, err error) {
 	h.change(func() { added, err = h.mergeLocked(b, fromUntrusted) })
 	return added, err
@@ -147,7 +146,6 @@ func (h *Store) isOwn(p *NodeCert) bool {
 	return p.Name == h.self.Name && p.Key.Equal(KeyOf(h.self.Key.Public()))
 }
 
-// Reload updates the Store after the identity was reloaded, and reads any files that have changed.
 func (h *Store) Reload(self Self) {
 	h.change(func() {
 		old := h.State()

@@ -27,10 +27,10 @@ const (
 // Stored is the contents of FileTrust.
 type Stored struct {
 	Bundle
-	NodeCert     []byte         `json:"pass,omitempty"`         // the node's own certificate
-	Seeds        []string       `json:"seeds,omitempty"`        // from the node's invitation
-	Introduction *SignedCharter `json:"introduction,omitempty"` // see Editor.Introduce
-	History      []byte         `json:"history,omitempty"`      // for deltas; release 0.4 drops it
+	NodeCert     []byte         `json:"pass,omitempty"`  // the node's own certificate
+	Seeds        []string       `json:"seeds,omitempty"` // from the node's invitation
+	Introduction *SignedCharter `json:"introduction,omitempty"`
+	History      []byte         `json:"history,omitempty"` // for deltas; release 0.4 drops it
 }
 
 // Encode returns the contents of the file, which can also be parsed as a Bundle.
@@ -107,7 +107,6 @@ func (h *Store) TakeCopied() (added Bundle) {
 	return added
 }
 
-// Problems returns an error for each unreadable or invalid file, and the error, if any, from saving the state.
 func (h *Store) Problems() (unusable []error, unstored error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()

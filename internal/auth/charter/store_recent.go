@@ -16,7 +16,6 @@ import (
 const (
 	recentSuffix = ".recent"
 
-	// maxRecent is the maximum number of certificates in the ".recent" file.
 	maxRecent = 256
 
 	// settleTime is how long after the last enrollment a write of FileTrust becomes due, so that FileTrust is normally
@@ -43,7 +42,6 @@ func (r *recentCerts) hasSettled() bool {
 	return len(r.certs) > 0 && time.Since(r.added) >= settleTime
 }
 
-// readRecent returns the certificates in path+recentSuffix. A missing or damaged file counts as empty.
 func readRecent(path string) [][]byte {
 	text, _ := fsutil.ReadRegular(path+recentSuffix, 2*maxRecent*maxNodeCert)
 	b, _ := ParseBundle(text)
@@ -68,7 +66,6 @@ func (h *Store) readRecentLocked(path string) {
 	}
 }
 
-// writeRecentLocked tries to persist the state by writing only the recent certificates, and reports whether it did.
 func (h *Store) writeRecentLocked() bool {
 	recent, current := &h.files.recent, h.checkpointLocked()
 	reached := h.files.stored

@@ -34,7 +34,6 @@ func Describe(cert *x509.Certificate) (cluster, name string, tags map[string]str
 	return cluster, name, tags, nil
 }
 
-// ValidTag returns an error if a certificate cannot contain the tag.
 func ValidTag(key, value string) error {
 	if err := codec.ValidTagKey(key); err != nil {
 		return err
