@@ -32,10 +32,8 @@ func (s *savable) touchLocked() uint64 {
 	return s.latest
 }
 
-// Unsaved implements mapfile.Source.
 func (s *savable) Unsaved() <-chan struct{} { return s.unsaved }
 
-// EndRound implements mapfile.Source.
 func (s *savable) EndRound() (latest, rewrite uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

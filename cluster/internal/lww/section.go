@@ -43,7 +43,6 @@ const (
 	overtakeTime = 5 * time.Second
 )
 
-// isComplete reports whether the table has exactly the claimed state.
 func (s *section) isComplete() bool { return s.held == s.sum }
 
 // isShared reports whether the section is included in summaries and diffs. A section whose keys were all deleted is
@@ -73,7 +72,6 @@ func (s *section) addTombstone(e entry) {
 		return
 	}
 	if s.isComplete() || s.tombstoneBytes >= maxTombstoneBytes {
-		// Raise the floor instead, because tombstones are no longer needed or have reached their limit.
 		s.raiseFloor(s.stamp)
 		return
 	}
@@ -102,7 +100,6 @@ func (s *section) raiseFloor(floor uint64) {
 	}
 }
 
-// settle drops the tombstones if the section is complete, and reports whether it is.
 func (s *section) settle() bool {
 	if s.isComplete() {
 		s.raiseFloor(s.stamp)

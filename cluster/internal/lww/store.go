@@ -57,7 +57,6 @@ func (v *view) pop() (shown entry) {
 	}
 }
 
-// looksSame reports whether a and b look the same to readers.
 func looksSame(a, b entry) bool {
 	return (a.Stamp == 0) == (b.Stamp == 0) && bytes.Equal(a.Value, b.Value)
 }
@@ -88,7 +87,6 @@ func (s *store) Get(key string) (value []byte, ok bool) {
 	return bytes.Clone(e.Value), e.Stamp != 0
 }
 
-// Len returns the number of keys that have a value.
 func (s *store) Len() int {
 	s.beginRead()
 	defer s.mu.RUnlock()
@@ -143,7 +141,6 @@ func (s *store) accountLocked(old, e, rival entry) {
 	}
 }
 
-// growthLocked returns the change in Size if e replaces old.
 func (s *store) growthLocked(old, e entry) (growth int) {
 	if e.Stamp > s.horizon {
 		growth += entrySize(e)

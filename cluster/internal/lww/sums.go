@@ -97,7 +97,6 @@ func (s bucketSet) has(bucket int) bool { return len(s) > 0 && s[bucket/8%len(s)
 
 func (s bucketSet) hasEntry(e entry) bool { return s.has(bucketOf(e.Key)) }
 
-// divide distributes the buckets of s round-robin among up to count sets.
 func (s bucketSet) divide(count int) (sets []bucketSet) {
 	if count == 1 {
 		return []bucketSet{s}

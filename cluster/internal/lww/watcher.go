@@ -145,7 +145,6 @@ func (w *Watcher) nextOfPass() (Event, bool) {
 	return Event{}, false
 }
 
-// nextOfQueue returns the next queued event. If the queue overflowed and is now empty, it starts a pass.
 func (w *Watcher) nextOfQueue() (Event, bool) {
 	w.store.beginRead()
 	defer w.store.mu.RUnlock()

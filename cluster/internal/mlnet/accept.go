@@ -107,8 +107,7 @@ func (t *Transport) openInbound(ctx context.Context, raw net.Conn) (opening, net
 	return o, nil, err
 }
 
-// admit reads a preamble or runs the handshake, and then passes the connection to OnPreamble or to memberlist. ctx
-// bounds the handshake, and release cancels ctx.
+// ctx bounds the handshake, and release cancels ctx.
 func (t *Transport) admit(ctx context.Context, release func(), raw net.Conn) {
 	stop := context.AfterFunc(ctx, func() { _ = raw.Close() })
 	o, conn, err := t.openInbound(ctx, raw)
@@ -147,7 +146,6 @@ func (t *Transport) admitSurplus(ctx context.Context, release func(), raw net.Co
 	_ = raw.Close()
 }
 
-// rewoundConn replays bytes that were already read before it reads from the connection.
 type rewoundConn struct {
 	net.Conn
 	read []byte

@@ -22,7 +22,6 @@ import (
 // and lengths are 2 bytes.
 const protocolCertificates = "parley/certificates"
 
-// MaxFingerprints is the maximum number of certificates in one request.
 const MaxFingerprints = 4096
 
 // FetchCertificates requests the wanted certificates from the node at addr, and adds those received to the identity's
@@ -51,8 +50,7 @@ func isCertificateStream(conn net.Conn) bool {
 	return ok && c.ConnectionState().NegotiatedProtocol == protocolCertificates
 }
 
-// readCertificates reads a reply with count entries into id's cache. It continues after an invalid certificate, and
-// returns that error at the end.
+// readCertificates continues after an invalid certificate, and returns that error at the end.
 func readCertificates(r io.Reader, id *identity.Identity, count int) (invalid error) {
 	for range count {
 		der, err := readCounted(r, 1, math.MaxUint16)
@@ -85,7 +83,6 @@ func serveCertificates(conn io.ReadWriter, id *identity.Identity) error {
 	return w.Flush()
 }
 
-// readCounted reads a count of at most limit, then that many items of size bytes.
 func readCounted(r io.Reader, size, limit int) ([]byte, error) {
 	var count uint16
 	if err := binary.Read(r, binary.BigEndian, &count); err != nil {
