@@ -14,7 +14,6 @@ import (
 	"sync/atomic"
 )
 
-// Errors for traffic that the gate has blocked.
 var (
 	ErrPaused  = errors.New("this node has just joined or resumed, and is still fetching revocations from other members")
 	ErrStopped = errors.New("this node stopped before it could fetch revocations from other members")
@@ -138,7 +137,6 @@ func (g *Gate) Stop() {
 	}
 }
 
-// Between returns the gate for a connection: g, or nil if the node is connected to itself.
 func (g *Gate) Between(own, peer *x509.Certificate) *Gate {
 	if own.Equal(peer) {
 		return nil

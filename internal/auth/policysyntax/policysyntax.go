@@ -64,5 +64,4 @@ func IsOddTopic(word string) bool {
 	return false
 }
 
-// IsInvisible reports whether a reader of a policy may overlook c.
 func IsInvisible(c rune) bool { return !unicode.IsPrint(c) || c == unicode.ReplacementChar }

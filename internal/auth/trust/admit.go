@@ -39,7 +39,6 @@ func (k *Manager) Admit(conn *tls.Conn) error {
 	return rejection
 }
 
-// recognize registers the caller's certificate, and returns the caller's role or the reason for rejecting it.
 func (k *Manager) recognize(caller *x509.Certificate) (charter.Role, error) {
 	k.register(caller)
 	role, _, err := k.store.Recognize(k.store.State(), caller)
@@ -54,8 +53,6 @@ func (k *Manager) register(cert *x509.Certificate) {
 	}
 }
 
-// refuse returns the answer for a caller that is not a member. If the caller has a charter and is not revoked, the
-// answer requests that charter.
 func (k *Manager) refuse(caller *x509.Certificate, h hello, why error) answer {
 	a := answer{Refusal: k.explain(caller, why)}
 	if len(h.Knows.Charter) == 0 || isRevocation(why) { // no later edition can undo a revocation

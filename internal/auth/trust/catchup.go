@@ -48,7 +48,6 @@ func (q *catchUps) noteVisit(name string) {
 	q.change(func() { q.visit = visit{name, time.Now().Round(0)} })
 }
 
-// catchUp asks other members for revocations that this node may have missed. The gate opens when it finishes.
 type catchUp struct {
 	mark     gate.Mark
 	started  time.Time
@@ -168,8 +167,7 @@ func (q *catchUps) run() {
 	}
 }
 
-// advance greets the nodes that the current catch-up still has to ask, or opens the gate if there are enough answers.
-// It reports whether a catch-up was in progress.
+// advance reports whether a catch-up was in progress.
 func (q *catchUps) advance(members *memberCache) bool {
 	k := q.manager
 	q.mu.Lock()

@@ -111,8 +111,7 @@ func (t *catchUpStatus) isEnough() bool {
 	return !slices.ContainsFunc(t.attempts, t.isAwaited)
 }
 
-// isAwaited reports whether an attempt may still produce an answer. An attempt whose peer is known to be a member is
-// awaited until it finishes.
+// isAwaited reports whether an attempt may still produce an answer.
 func (t *catchUpStatus) isAwaited(a attempt) bool {
 	return a.finished.IsZero() && (t.now.Sub(a.started) < a.handshakeTime(t.timeout) || t.nameOf(a.connected) != "")
 }

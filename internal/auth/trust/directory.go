@@ -54,8 +54,6 @@ func (n newIdentity) write(dir string) error {
 	return nil
 }
 
-// authoritiesWith returns the contents for ca.crt. If the existing file in dir already contains authority, the result
-// is that file, including any other CAs.
 func authoritiesWith(dir string, authority *x509.Certificate) []byte {
 	text, _ := fsutil.ReadRegular(filepath.Join(dir, identity.FileAuthority), fsutil.MiB) // a new identity has no such file
 	for block, rest := pem.Decode(bytes.TrimPrefix(text, []byte("\ufeff"))); block != nil; block, rest = pem.Decode(rest) {
@@ -101,7 +99,6 @@ func pendingPath(dir string, grant charter.ID) string {
 	return filepath.Join(dir, identity.FileKey+"."+grant.String())
 }
 
-// pendingKey returns the key with which the node applies for a grant, and generates it on first use.
 func pendingKey(dir string, grant charter.ID) (crypto.Signer, error) {
 	path := pendingPath(dir, grant)
 	der, err := readPEM(path)

@@ -64,7 +64,6 @@ func Enroll(ctx context.Context, network Network, dir, name string, i charter.In
 	return enroll(ctx, network, dir, name, i, moreSeeds, false)
 }
 
-// enroll implements Enroll. If wereBusy is set, it asks the seeds in random order and with longer delays.
 func enroll(ctx context.Context, network Network, dir, name string, i charter.Invitation, moreSeeds []string, wereBusy bool) error {
 	key, err := pendingKey(dir, i.Grant())
 	if err != nil {
@@ -102,7 +101,6 @@ func enroll(ctx context.Context, network Network, dir, name string, i charter.In
 	return created.write(dir)
 }
 
-// Delays between requests to successive seeds or addresses, and the number of addresses tried per seed.
 const (
 	seedGap      = 300 * time.Millisecond
 	busySeedGap  = 5 * time.Second // longer, because each extra request adds to the overload

@@ -36,7 +36,6 @@ type acceptedKey struct {
 // maxAccepted leaves two of the keyring's eight slots for the primary key and the next one.
 const maxAccepted = 6
 
-// update performs whichever step of a key rotation is due.
 func (r *ring) update() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -141,8 +140,7 @@ func mostUsed(own GossipKey, answers []attempt) GossipKey {
 	return best
 }
 
-// runKeyUpdates keeps the keyring in step with the charter, and forwards charters that were copied to this node,
-// until the node stops. It never waits for a peer.
+// runKeyUpdates never waits for a peer.
 func (k *Manager) runKeyUpdates() {
 	for {
 		changed := k.store.Changed()
