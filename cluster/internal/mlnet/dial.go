@@ -39,7 +39,6 @@ func (t *Transport) NewTicket(ctx context.Context, via DialFunc) (ticket *DialTi
 	}
 }
 
-// AwaitClose waits until the peer closes the stream, the ticket's context is done, or limit has passed.
 func (ticket *DialTicket) AwaitClose(limit time.Duration) {
 	_ = ticket.stream.SetReadDeadline(time.Now().Add(limit))
 	_, _ = ticket.stream.Conn.Read(make([]byte, 1))
@@ -53,12 +52,10 @@ func (ticketConn) Close() error { return nil }
 // ErrInSync is returned for a periodic state exchange that is skipped because it is unnecessary.
 var ErrInSync = errors.New("skipped because the digests match")
 
-// DialTimeout is like DialAddressTimeout without a node name.
 func (t *Transport) DialTimeout(addr string, timeout time.Duration) (net.Conn, error) {
 	return t.open(t.ctx, nil, addr, timeout)
 }
 
-// DialAddressTimeout opens an authenticated stream for memberlist.
 func (t *Transport) DialAddressTimeout(a memberlist.Address, timeout time.Duration) (net.Conn, error) {
 	registered, hasTicket := t.tickets.Load(a.Name)
 	// A dial without a ticket was initiated by memberlist, for a probe or a periodic state exchange.
@@ -105,7 +102,7 @@ func (t *Transport) open(ctx context.Context, via DialFunc, addr string, timeout
 	return s, nil
 }
 
-// connect dials and authenticates within timeout. It calls connected with the duration of the TCP handshake.
+// connect calls connected with the duration of the TCP handshake.
 func (t *Transport) connect(ctx context.Context, via DialFunc, addr string, timeout time.Duration, connected func(time.Duration), protocols ...string) (conn, raw net.Conn, err error) {
 	dialing, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
@@ -124,7 +121,7 @@ func (t *Transport) connect(ctx context.Context, via DialFunc, addr string, time
 
 func (t *Transport) noteReached(via DialFunc, conn net.Conn, addr netip.AddrPort) {
 	if t.OnReached == nil || t.Identity == nil || via != nil {
-		// There is no callback, no certificate identifies the peer, or the connection may not have gone to addr.
+		// A connection opened by via may not have gone to addr.
 		return
 	}
 	if peer, err := t.Identity.Peer(new(conn.(*tls.Conn).ConnectionState())); err == nil {

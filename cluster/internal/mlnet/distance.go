@@ -99,7 +99,6 @@ func (d *distances) noteReceived(packet []byte, from netip.AddrPort) *probe {
 	slot := &d.probes[number%uint32(len(d.probes))]
 	p := *slot
 	if p == nil || p.number != number || p.to != from {
-		// The ack is a duplicate, is for a forgotten probe, or was forwarded by another member.
 		return nil
 	}
 	*slot = nil
@@ -116,7 +115,6 @@ func (d *distances) noteReceived(packet []byte, from netip.AddrPort) *probe {
 	return p
 }
 
-// LosesPackets reports whether an instance has missed several consecutive direct probes.
 func (t *Transport) LosesPackets(key string) bool {
 	const several = 3
 	t.distances.mu.Lock()

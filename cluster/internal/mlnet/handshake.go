@@ -48,7 +48,6 @@ const (
 	TextRejected  = wiretext.CertificateRefused
 )
 
-// These errors are returned by Server.
 var (
 	ErrPlainStream    = errors.New("the peer does not use encryption; give it this node's gossip key, or a certificate")
 	ErrTLSStream      = errors.New("the peer uses encryption and this node does not; give this node the peer's gossip key, or a certificate")
@@ -182,7 +181,6 @@ func (s Security) Server(ctx context.Context, conn net.Conn) (net.Conn, error) {
 		sendRejection(conn, textPlain)
 		return nil, ErrTLSStream
 	case s.Keys() == nil:
-		// Neither node encrypts.
 		limited.left = math.MaxInt
 		return limited, nil
 	case !encrypted && s.Identity != nil:

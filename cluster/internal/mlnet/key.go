@@ -18,7 +18,6 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 )
 
-// Key is a gossip key and the keys derived from it.
 type Key struct {
 	Secret  []byte
 	ID      string
@@ -26,7 +25,6 @@ type Key struct {
 	proof   tls.Certificate // proves knowledge of the secret in a TLS handshake
 }
 
-// NewKey derives the packet and stream keys from secret.
 func NewKey(secret []byte) (*Key, error) {
 	if n := len(secret); n != 16 && n != 24 && n != 32 {
 		return nil, fmt.Errorf("the key is %d bytes; AES needs 16, 24 or 32", n)
@@ -75,7 +73,6 @@ func KeyID(key []byte) string {
 // with the square of the count. Nothing rotates the key automatically: docs/operations/ca.md gives operators a schedule.
 const EncryptionOverhead = 1 + 12 + 16
 
-// These errors are returned by Decrypt.
 var (
 	ErrPlainPacket   = errors.New("the packet is not encrypted; give the sender this node's gossip key")
 	ErrSealedPacket  = errors.New("the packet is encrypted and this node has no gossip key; give this node the sender's key")

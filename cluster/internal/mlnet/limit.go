@@ -8,8 +8,7 @@ import (
 	"time"
 )
 
-// timeLimit is an extensible deadline. WithRoundTripTimeout stores one in its context, and cancels the context when
-// it expires.
+// timeLimit is an extensible deadline.
 type timeLimit struct {
 	trips int
 	least time.Duration

@@ -18,7 +18,6 @@ const (
 	maxSenders  = 256 // far more than the members that a node hears from within one suspicion timeout
 )
 
-// These errors explain why a packet was not sent.
 var (
 	ErrThirdParty = errors.New("a probe asks for a reply to this address, which is neither its source nor a member")
 
@@ -26,8 +25,7 @@ var (
 	ErrNoMember = errors.New("an indirect probe targets an instance that is not a member")
 )
 
-// readPackets decrypts and validates packets. It passes each to memberlist in a right-sized slice, since memberlist
-// may queue thousands.
+// readPackets passes each packet to memberlist in a right-sized slice, since memberlist may queue thousands.
 func (t *Transport) readPackets() {
 	buf := make([]byte, maxDatagram)
 	retry := await.Backoff{Min: time.Millisecond, Max: time.Second}
@@ -61,7 +59,6 @@ func (t *Transport) readPackets() {
 		t.receipts.Load().noteReceived(packet)
 		packet = t.echoes.strip(packet, time.Now())
 		if packet == nil {
-			// The packet contained only gossip that this node has already forwarded.
 			continue
 		}
 		t.sources.Store(&[2]netip.AddrPort{t.sources.Load()[1], from}) // for checkProbe
@@ -85,7 +82,6 @@ func (t *Transport) deliver(packet []byte, from netip.AddrPort) {
 	}
 }
 
-// WriteTo is like WriteToAddress without a node name.
 func (t *Transport) WriteTo(packet []byte, addr string) (time.Time, error) {
 	return t.WriteToAddress(packet, memberlist.Address{Addr: addr})
 }
