@@ -20,7 +20,6 @@ import (
 // ErrLegacyPeer means that the peer runs a release that does not support greetings.
 var ErrLegacyPeer = errors.New("it runs an older release; upgrade it")
 
-// DialError means that the peer could not be dialed.
 type DialError struct{ Err error }
 
 func (e *DialError) Error() string { return e.Err.Error() }
@@ -96,8 +95,8 @@ type outcome struct {
 
 // progress records how far a greeting has advanced, which distinguishes a high-latency peer from an unresponsive one.
 type progress struct {
-	trip      time.Duration     // duration of the dial
-	dialed    bool              // the dial succeeded
+	trip      time.Duration // duration of the dial
+	dialed    bool
 	connected *x509.Certificate // the peer's certificate, once the handshake is complete
 }
 
@@ -109,8 +108,6 @@ func (p progress) handshakeTime(timeout time.Duration) time.Duration {
 	return max(timeout, trips*p.trip)
 }
 
-// greet exchanges updates with another node, and repeats the greeting if one exchange is not enough. It calls note as
-// the connection progresses.
 func (k *Manager) greet(ctx context.Context, to Contact, h hello, note func(progress)) (outcome, error) {
 	o, err := k.greetOnce(ctx, to, h, note)
 	h.isRepeated = true
@@ -286,7 +283,6 @@ func (k *Manager) greetWithTimeout(ctx context.Context, to Contact, h hello, tim
 	})
 }
 
-// largeAnswer is the size above which reading an answer requires a reservation; see reserveLargeAnswer.
 const largeAnswer = 256 << 10
 
 // reserveLargeAnswer bounds the memory for answers by letting the node read only one large answer per member at a time.

@@ -15,8 +15,6 @@ import (
 	"github.com/parley-mesh/parley/internal/await"
 )
 
-// This file forwards certificate requests to an issuer, and serves them if this node is one.
-
 var (
 	errNotAdopted = errors.New(`the charter does not list its certificate; admit the node with "parley ca invite NAME"`)
 	errNoIssuer   = errors.New(`no issuer is alive; start one, or appoint one with "parley ca issuer NAME"`)
@@ -107,7 +105,6 @@ func (k *Manager) requestOf(presented *x509.Certificate) (charter.Role, *charter
 	return role, request, err
 }
 
-// issuersFor returns the live issuers, including this node, in the order in which name should ask them.
 func (k *Manager) issuersFor(name string) (issuers []Contact) {
 	for _, issuer := range k.store.State().Issuers() {
 		if m, listed := k.node.Find(issuer); listed && m.Alive && issuer != k.id.Name() {

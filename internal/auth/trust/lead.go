@@ -13,7 +13,6 @@ import (
 // maxDuplicate is the size in bytes above which a change is withheld from all greetings but the leader.
 const maxDuplicate = 8 << 10
 
-// lead elects the one greeting that accepts large changes.
 type lead struct {
 	mu   sync.Mutex
 	done chan struct{} // nil while there is no leader
@@ -46,7 +45,6 @@ func (k *Manager) awaitLeader(ctx context.Context, done <-chan struct{}) {
 	}
 }
 
-// changeSize returns the approximate size in bytes of the editions or delta in u.
 func (u update) changeSize() (size int) {
 	if u.Delta != nil {
 		size = len(u.Delta.Entries)

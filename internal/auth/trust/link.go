@@ -74,5 +74,4 @@ func (p position) mayAddTo(other position) bool {
 	return p.essentials != other.essentials || other.lacksKey && !p.lacksKey
 }
 
-// confirms reports whether p shows that the node has the given charter and its gossip key.
 func (p position) confirms(digest charter.Digest) bool { return p.digest == digest && !p.lacksKey }

@@ -84,8 +84,7 @@ func (l *LeafLink) notePosition(theirs position) {
 	}
 }
 
-// announceLocked sends this node's position, unless the leaf already has it or has sent nothing yet. leafLinks.mu is
-// held.
+// leafLinks.mu is held.
 func (l *LeafLink) announceLocked(own position) {
 	if l.theirs != nil && l.announced != own {
 		l.announced = own
@@ -168,7 +167,6 @@ type leafReport struct {
 	Lagging   string `json:"lagging,omitempty"`
 }
 
-// reportLeaves waits until all leaves have confirmed or q.Wait has passed, and returns their status.
 func (k *Manager) reportLeaves(ctx context.Context, q leafQuery) *leafReport {
 	const interval = 50 * time.Millisecond // poll, because thousands of leaves may confirm each second
 	ctx, cancel := context.WithTimeout(ctx, min(q.Wait, maxLeafWait))
@@ -180,7 +178,7 @@ func (k *Manager) reportLeaves(ctx context.Context, q leafQuery) *leafReport {
 	return &leafReport{strings.Join(confirmed, " "), strings.Join(lagging, " ")}
 }
 
-// isReportedLocked reports whether a leafReport lists the leaf. leafLinks.mu is held.
+// leafLinks.mu is held.
 func (l *LeafLink) isReportedLocked() bool { return l.theirs != nil && l.leaf.Key != "" }
 
 func (all *leafLinks) isAnyLagging(digest charter.Digest) bool {

@@ -156,8 +156,7 @@ const maxQueueTime = 10 * time.Second
 
 func (k *Manager) queueTime() time.Duration { return min(k.node.RedialWindow(), maxQueueTime) }
 
-// advanceLinks sends the positions and the request that are due, and starts any greetings. It returns the time at
-// which it must be called again, or the zero time.
+// advanceLinks returns the time at which it must be called again, or the zero time.
 func (k *Manager) advanceLinks(own position) (due time.Time) {
 	var toGreet []*HomeLink
 	queueTime := k.queueTime()

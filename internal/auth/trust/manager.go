@@ -27,7 +27,6 @@ import (
 	"github.com/parley-mesh/parley/internal/net/fairlimit"
 )
 
-// Contact identifies a node to greet.
 type Contact struct {
 	Name string // empty if only the address is known
 	Addr netip.AddrPort
