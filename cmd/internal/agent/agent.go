@@ -27,8 +27,8 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// Agent is a long-running node that other processes use through its control socket or gateway. It implements
-// api.Agent by sending through its [Node] and receiving through a hub.Hub. Create one with [Start].
+// Agent is a long-running node that other processes use through its control socket or gateway. It sends through its
+// [Node] and receives through a hub.Hub.
 type Agent struct {
 	*Node
 	hub     *hub.Hub
@@ -48,8 +48,8 @@ type Agent struct {
 	readyFile     readyFile
 	systemd       *supervisor
 
-	reloading sync.Mutex                 // serializes reloads, and blocks them until startup has finished
-	reloaded  atomic.Pointer[api.Reload] // result of the latest reload
+	reloading sync.Mutex // serializes reloads, and blocks them until startup has finished
+	reloaded  atomic.Pointer[api.Reload]
 
 	tagsMu   sync.Mutex
 	watchers sync.WaitGroup // goroutines that exit when ctx is cancelled
@@ -161,13 +161,11 @@ func (a *Agent) Events(ctx context.Context) iter.Seq2[api.Event, error] {
 	}
 }
 
-// Self implements server.Backend.
 func (a *Agent) Self() (name, instance string) {
 	return a.Cluster.Name(), strconv.FormatUint(a.Cluster.Instance(), 16)
 }
 
-// SharedOutbox implements server.Backend. The result includes the cluster's name, because node names repeat across
-// clusters.
+// SharedOutbox includes the cluster's name in its result, because node names repeat across clusters.
 func (a *Agent) SharedOutbox() string {
 	if a.cfg.OutboxAt == "" {
 		return ""
@@ -178,7 +176,6 @@ func (a *Agent) SharedOutbox() string {
 	return a.cfg.Cluster.Cluster + "/" + a.cfg.OutboxAt
 }
 
-// LinkIsFull implements server.Backend.
 func (a *Agent) LinkIsFull(node string) bool { return a.Mail.LinkIsFull(node) }
 
 func (a *Agent) Listen(ctx context.Context, opts api.ListenOptions) iter.Seq2[api.ListenerEvent, error] {

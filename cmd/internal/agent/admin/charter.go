@@ -11,7 +11,6 @@ import (
 // MaxCharterCall is the largest JSON body of a CharterCall, in bytes.
 const MaxCharterCall = charter.MaxBundle/3*4 + 1024
 
-// CharterStep identifies what a "parley ca" command asks a node to do.
 type CharterStep string
 
 // The steps, in the order in which a command performs them.
@@ -23,7 +22,6 @@ const (
 	StepPublish CharterStep = "publish"
 )
 
-// CharterCall is one step of a "parley ca" command.
 type CharterCall struct {
 	Step   CharterStep `json:"step"`
 	Nonce  string      `json:"nonce,omitempty"`  // for StepIdentify
@@ -36,7 +34,7 @@ func (c CharterCall) Challenge() []byte {
 	return fmt.Appendf(nil, "parley publisher 1\n%x", sha256.Sum256([]byte(c.Nonce)))
 }
 
-// CharterAnswer is the response to a CharterCall. It contains no secrets.
+// CharterAnswer contains no secrets.
 type CharterAnswer struct {
 	trust.Survey
 	Proof   []byte `json:"proof,omitempty"`   // the signature of the challenge

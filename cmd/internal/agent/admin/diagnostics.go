@@ -14,7 +14,6 @@ import (
 type Cluster interface {
 	api.Sender
 
-	// Examine asks the nodes for their reports and diagnoses them.
 	Examine(ctx context.Context, q doctor.Query) (doctor.View, error)
 	Backlog(ctx context.Context, group string) (backlog.Summary, error)
 	RoundTrip(ctx context.Context, between api.Pair) (status.Link, error)
@@ -23,7 +22,6 @@ type Cluster interface {
 	Nearby(ctx context.Context, miss api.Miss) (api.Nearby, error)
 	// Revocations publishes a signed revocation list, or returns the published ones.
 	Revocations(ctx context.Context, p api.Publication) (api.PublicationReport, error)
-	// Charter executes one step of a "parley ca" command.
 	Charter(ctx context.Context, call CharterCall) (CharterAnswer, error)
 }
 

@@ -45,7 +45,7 @@ type Directory struct {
 
 	mu      sync.Mutex
 	offers  map[string]*offering
-	overdue map[string][]string // the results of Overdue, by service
+	overdue map[string][]string // by service
 	outage  bool                // an outage has been reported, and the recovery has not
 }
 
@@ -196,7 +196,7 @@ func (d *Directory) Providers(ctx context.Context, service string) iter.Seq[map[
 		defer context.AfterFunc(d.ctx, cancel)()
 		sets := make(chan view)
 		done := make(chan struct{})
-		go func() { // stopped by the deferred cancel below
+		go func() {
 			defer close(done)
 			d.watchProviders(ctx, service, sets)
 		}()
@@ -263,7 +263,7 @@ func (d *Directory) Lookup(node, service string) (codec.Endpoint, error) {
 	return endpointOf(at)
 }
 
-// view is a set of providers received from the agent. first marks the first set after connecting.
+// view is a set of providers. first marks the first set after connecting.
 type view struct {
 	set   map[string]codec.Endpoint
 	first bool

@@ -2,8 +2,5 @@
 // forwarding and SP sockets. They are separate from packages api and agentconn so that the public client does not
 // depend on those types.
 //
-// [Client] adds these calls to an agentconn.Client. A [Directory] lets a process that is not a node look up and
-// advertise services through the agent.
-//
 // The tests of agentconn that need a real server are also here, because only packages under cmd can import the server.
 package admin

@@ -25,8 +25,7 @@ func (c *Client) identityFeed(ctx context.Context) iter.Seq2[api.IdentityFeed, e
 	return agentconn.StreamOf[api.IdentityFeed](ctx, c.Client, http.MethodGet, api.PathIdentityFeed, nil)
 }
 
-// firstFeed returns the agent's current revocations and charter. The result is empty if the agent is too old to report
-// them.
+// firstFeed returns an empty feed if the agent is too old to provide one.
 func (c *Client) firstFeed(ctx context.Context) (api.IdentityFeed, error) {
 	for feed, err := range c.identityFeed(ctx) {
 		if lacksFeed(err) {
@@ -61,7 +60,6 @@ func (d *Directory) applyFeed(feed api.IdentityFeed) {
 	}
 }
 
-// keepIdentity starts the goroutines that keep the identity up to date until Close.
 func (d *Directory) keepIdentity() {
 	g := gate.New()
 	friend.Of(d.identity).Gate.Store(g)

@@ -42,7 +42,6 @@ func (c *Client) dialPort(ctx context.Context, to api.PortTarget) (control *net.
 	return control, err
 }
 
-// Exposure describes a local program to offer as a named port.
 type Exposure struct {
 	Name    string
 	Groups  []string

@@ -39,7 +39,6 @@ func (r router) Share(ln net.Listener) net.Listener {
 	return l
 }
 
-// isShared reports whether an endpoint is at a listener that was given to Share.
 func (d *Directory) isShared(endpoint string) bool {
 	_, shared := d.shared.Load(endpoint[strings.LastIndexByte(endpoint, ':')+1:])
 	return shared

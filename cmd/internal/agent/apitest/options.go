@@ -13,7 +13,6 @@ import (
 //go:embed options.json
 var optionCases []byte
 
-// The results that an OptionCase can expect.
 const (
 	Rejected = "rejected" // a usage error
 	Accepted = "accepted" // delivered as an ordinary message

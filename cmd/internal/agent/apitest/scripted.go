@@ -255,7 +255,6 @@ func (*Scripted) AwaitJoin(context.Context) error { return nil }
 
 func (*Scripted) CheckJoined() error { return nil }
 
-// IdentityFeed fails as it does for an agent without an identity.
 func (*Scripted) IdentityFeed(context.Context) iter.Seq2[api.IdentityFeed, error] {
 	return func(yield func(api.IdentityFeed, error) bool) {
 		yield(api.IdentityFeed{}, api.NewFault(api.CodeUsage, "", "the agent has no identity", nil))
