@@ -26,7 +26,6 @@ const (
 	offerTime = 5 * time.Second
 )
 
-// offerBudget shares offerMemory among source addresses.
 type offerBudget struct {
 	mu    sync.Mutex
 	bytes fairlimit.Limiter

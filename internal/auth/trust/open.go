@@ -27,7 +27,7 @@ import (
 type Source struct {
 	Dir        string
 	DataDir    string
-	Invitation string // may be empty
+	Invitation string
 	Name       string // needed only to choose a name for a pattern invitation
 	Seeds      []string
 	Network    Network
@@ -115,7 +115,6 @@ func (s Source) renewAdopted(ctx context.Context, id *identity.Identity) error {
 	})
 }
 
-// accept enrolls with an invitation, unless the identity in the directory was created from it.
 func (s Source) accept(ctx context.Context, i charter.Invitation) error {
 	der, err := readPEM(filepath.Join(s.Dir, identity.FileCertificate))
 	if errors.Is(err, fs.ErrNotExist) {
@@ -153,7 +152,7 @@ func (s Source) replace(ctx context.Context, i charter.Invitation, current *x509
 	}
 	s.Name = self.Name
 	id, expired, err := LoadUnchecked(s.Dir)
-	if err != nil || expired != nil && !renewsItself(id) { // the current identity is unusable
+	if err != nil || expired != nil && !renewsItself(id) {
 		return s.enroll(ctx, i)
 	}
 	known := friend.Of(id).Charter.State()

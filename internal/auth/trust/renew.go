@@ -81,7 +81,6 @@ func (k *Manager) runRenewals() {
 	}
 }
 
-// renew obtains a new certificate if one is due, either from an issuer or through one of the given nodes.
 func (k *Manager) renew(ctx context.Context, through ...Contact) error {
 	if !k.isDue() {
 		return nil

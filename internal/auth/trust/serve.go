@@ -18,7 +18,6 @@ var finalReasons = []error{
 	charter.ErrWithdrawn, charter.ErrForged, charter.ErrRevoked,
 }
 
-// refusalOf converts err to the form that is sent to a peer. It returns nil if err is nil.
 func refusalOf(err error) *Refusal {
 	if passedOn, ok := err.(*Refusal); ok || err == nil {
 		return passedOn
@@ -64,7 +63,6 @@ func (k *Manager) Serve(ctx context.Context, conn *tls.Conn, reserve func(size i
 	return c.send(answer{Refusal: refusal, Knows: new(k.knowledge())})
 }
 
-// maxListed is the maximum number of member addresses in an answer.
 const maxListed = 4
 
 func (k *Manager) answer(ctx context.Context, caller *x509.Certificate, h hello) (a answer) {

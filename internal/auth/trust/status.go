@@ -11,7 +11,7 @@ import (
 type Status struct {
 	Charter         string    // digest of the charter
 	Signed          time.Time // when the charter was signed
-	Forked          bool      // copies of the CA have signed diverging editions; the next change merges them
+	Forked          bool
 	LacksGossipKey  bool
 	Contested       []string // names whose invitation was used twice
 	Issuers         []string

@@ -39,8 +39,6 @@ func (k *Manager) newSurveyor(timeout time.Duration) *surveyor {
 	}
 }
 
-// confirm greets a node, retrying after temporary failures. It records the result, and returns the node's answer and
-// whether the node has confirmed.
 func (q *surveyor) confirm(ctx context.Context, m Contact, h hello) (o outcome, confirmed bool) {
 	k := q.manager
 	const attempts = 3
@@ -130,8 +128,7 @@ func (q *surveyor) askMember(ctx context.Context, m Contact, h hello, digest cha
 	}
 }
 
-// countReportsLocked returns how many of a leaf's homes report that it has confirmed, and how many report that it has
-// not. q.mu is held.
+// q.mu is held.
 func (q *surveyor) countReportsLocked(leaf Member) (confirming, denying int) {
 	for _, home := range leaf.Homes {
 		switch confirmed, reported := q.reports[home][leaf.Key]; {
@@ -144,8 +141,6 @@ func (q *surveyor) countReportsLocked(leaf Member) (confirming, denying int) {
 	return confirming, denying
 }
 
-// greetLeaves greets the live leaves that are issuers or whose homes' reports satisfy needsGreeting. It skips leaves
-// that were already greeted.
 func (q *surveyor) greetLeaves(ctx context.Context, nodes []Member, needsGreeting func(confirming, denying int) bool) {
 	issuers := q.manager.store.State().Issuers() // always greeted, because the CA needs their uptime and register
 	isDue := func(m Member) bool {

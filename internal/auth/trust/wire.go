@@ -39,7 +39,7 @@ type hello struct {
 	Follower bool       `json:"follower,omitempty"` // withhold a large change; see lead.go
 
 	// The remaining fields are local options, and are not sent.
-	publishes      bool // see update.Published
+	publishes      bool
 	offersRegister bool // send the update even if it contains only register entries
 	avoidsDeltas   bool // a delta has failed, so use whole editions
 	isRepeated     bool // accept a large change even if another greeting is the leader
