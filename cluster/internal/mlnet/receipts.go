@@ -30,8 +30,7 @@ type Receipts struct {
 	payloads map[uint32][]byte // payloads of the latest acks
 }
 
-// NewReceipts returns a Receipts. self is this instance's key. Any earlier Receipts of the transport stops receiving
-// acks.
+// NewReceipts makes any earlier Receipts of the transport stop receiving acks. self is this instance's key.
 func (t *Transport) NewReceipts(self string) *Receipts {
 	r := &Receipts{transport: t, self: self, first: receiptBits, numbers: make(map[string]uint32), payloads: make(map[uint32][]byte)}
 	if earlier := t.receipts.Load(); earlier != nil {
@@ -77,7 +76,7 @@ func (r *Receipts) Ack(key string) (payload []byte, ok bool) {
 // Next returns a channel that is closed when the next ack arrives.
 func (r *Receipts) Next() <-chan struct{} { return r.arrived.Next() }
 
-// noteReceived records the ack in an incoming packet, if it answers a Send. r may be nil.
+// r may be nil.
 func (r *Receipts) noteReceived(packet []byte) {
 	if r == nil {
 		return

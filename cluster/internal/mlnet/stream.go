@@ -46,7 +46,6 @@ const (
 	renewAfter = 64 << 10
 )
 
-// These errors explain why an inbound connection was closed.
 var (
 	ErrHandshakes = errors.New("too many concurrent handshakes")
 	ErrSilentPeer = errors.New("the peer did not complete the handshake in time")
@@ -84,7 +83,6 @@ func (s *Slots) Used() int {
 	return s.shares.Taken()
 }
 
-// serve hands an authenticated stream to memberlist or to OnControl, or answers its request for certificates.
 func (t *Transport) serve(s *stream) {
 	if !isFromOwnHost(s) {
 		t.Admitted.Add(1)
@@ -106,7 +104,7 @@ func isFromOwnHost(conn net.Conn) bool {
 	return local != nil && remote != nil && local.IP.Equal(remote.IP)
 }
 
-// dispatch passes a stream to memberlist or serves it directly, and reports whether memberlist took it.
+// dispatch reports whether memberlist took the stream.
 func (t *Transport) dispatch(s *stream, release func()) (taken bool) {
 	if trust.IsGreeting(s.Conn) {
 		reserve := func(size int) bool { return s.reserve(size) == nil }
@@ -159,8 +157,7 @@ type stream struct {
 	err      error // why the stream was rejected
 }
 
-// newStream returns a stream that is closed when ctx is done or on Shutdown. raw is the connection beneath conn's
-// TLS.
+// newStream returns a stream that is closed when ctx is done or on Shutdown.
 func (t *Transport) newStream(ctx context.Context, conn, raw net.Conn) *stream {
 	s := &stream{Conn: conn, raw: raw, t: t}
 	s.ctx, s.cancel = context.WithCancel(ctx)
@@ -206,7 +203,6 @@ func (s *stream) Read(b []byte) (int, error) {
 	return n, err
 }
 
-// checkHeader peeks at the header, limits the stream to the announced size, and waits for that much memory.
 func (s *stream) checkHeader() error {
 	memory, size, err := wire.StreamSize(nil)
 	for n := 1; err == io.ErrUnexpectedEOF; n++ { // peek byte by byte, because the peer may be waiting for a reply
@@ -243,7 +239,6 @@ func (s *stream) reserve(memory int) error {
 	return nil
 }
 
-// checkEntry peeks at the next state exchange entry, and allows it to be read if it is well-formed.
 func (s *stream) checkEntry() error {
 	for n := max(1, s.in.Buffered()); ; n = max(n+1, s.in.Buffered()) {
 		b, broken := s.in.Peek(n)
@@ -264,7 +259,6 @@ func (s *stream) checkEntry() error {
 	}
 }
 
-// reject makes all further reads fail, unless err is nil.
 func (s *stream) reject(err error) {
 	if err != nil && s.err == nil {
 		s.err = fmt.Errorf("refused: %w", err)

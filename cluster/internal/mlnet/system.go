@@ -34,8 +34,8 @@ func (system) ListenPacket(addr netip.AddrPort) (underlay.PacketConn, error) {
 	return udp, nil
 }
 
-// DialFrom implements underlay.Machine. It binds the socket even if local is zero, because the kernel may share an
-// unbound socket's source port with other connections.
+// DialFrom binds the socket even if local is zero, because the kernel may share an unbound socket's source port with
+// other connections.
 func (system) DialFrom(ctx context.Context, local, to netip.AddrPort) (net.Conn, error) {
 	dialer := net.Dialer{
 		LocalAddr: net.TCPAddrFromAddrPort(local),
@@ -50,7 +50,6 @@ var interfaces struct {
 	read     time.Time
 }
 
-// Networks implements underlay.Machine.
 func (system) Networks() []netip.Prefix {
 	interfaces.Lock()
 	defer interfaces.Unlock()

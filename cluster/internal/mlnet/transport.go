@@ -119,8 +119,8 @@ type Transport struct {
 	// because memberlist answers a probe before it takes another packet.
 	sources atomic.Pointer[[2]netip.AddrPort]
 
-	tickets sync.Map      // *DialTicket by name
-	Tickets atomic.Uint64 // number of tickets issued
+	tickets sync.Map // *DialTicket by name
+	Tickets atomic.Uint64
 
 	ctx    context.Context // cancelled by Shutdown
 	cancel context.CancelFunc
@@ -189,7 +189,6 @@ func (t *Transport) Context() context.Context { return t.ctx }
 // Go runs f in a goroutine that Shutdown waits for. After Shutdown, it returns false without running f.
 func (t *Transport) Go(f func()) bool { return t.tasks.Start(f) }
 
-// FinalAdvertiseAddr ignores the addresses in memberlist's configuration.
 func (t *Transport) FinalAdvertiseAddr(string, int) (net.IP, int, error) {
 	return t.Advertise.Addr().AsSlice(), int(t.Advertise.Port()), nil
 }

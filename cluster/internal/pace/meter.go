@@ -49,7 +49,6 @@ func (r *meteredReader) Read(b []byte) (int, error) {
 	return n, err
 }
 
-// isLight charges a read of n bytes to the light allowance, and reports whether the reader is still within it.
 func (r *meteredReader) isLight(n int) bool {
 	const most = lightBurst * time.Second / lightRate
 	debt := max(time.Until(r.recovered), 0) + time.Duration(n)*time.Second/lightRate

@@ -72,7 +72,6 @@ func cutRecord(b []byte) (e Entry, rest []byte) {
 	return e, b[end:]
 }
 
-// compareRecord compares the first record in b with a key and an owner. It also returns the record's size.
 func compareRecord(b, key []byte, owner uint64) (order, size int) {
 	start, body, end := measure(b)
 	if order := bytes.Compare(b[start:body], key); order != 0 {

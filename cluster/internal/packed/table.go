@@ -26,7 +26,6 @@ type Table struct {
 // flag is atomic because several readers may clone concurrently.
 type lease struct{ ended atomic.Bool }
 
-// currentLease returns the lease of the pages that are not shared with a clone.
 func (t *Table) currentLease() *lease {
 	if t.lease == nil || t.lease.ended.Load() {
 		t.lease = new(lease)
@@ -125,7 +124,6 @@ func (t *Table) spare(at position, size, recordSize int) int {
 	return space - space%recordSize
 }
 
-// split inserts a record into a page that is too full for it.
 func (t *Table) split(at position, record []byte) {
 	old := t.pages[at.page].records
 	before, after := old[:at.start], old[at.end:]
@@ -168,7 +166,6 @@ func (t *Table) replace(i int, parts ...[]byte) {
 	t.tidy(i, i+len(pages))
 }
 
-// tidy merges small pages at the boundaries of the page range [first, end), and frees unused capacity in t.pages.
 func (t *Table) tidy(first, end int) {
 	t.joinIfSmall(end)
 	t.joinIfSmall(first)
@@ -177,7 +174,6 @@ func (t *Table) tidy(first, end int) {
 	}
 }
 
-// joinIfSmall merges page i into the previous one if the result is at most three quarters full.
 func (t *Table) joinIfSmall(i int) {
 	if i == 0 || i >= len(t.pages) {
 		return
