@@ -32,7 +32,7 @@ type Config struct {
 	Invited   bool           // the identity comes from an invitation, so an empty Bind means all interfaces
 	Insecure  bool           // allow connections from other machines even without an identity
 	Groups    []string       // groups to be a member of, such as "@workers"
-	Version   string         // program version
+	Version   string
 
 	Socket       string            // path of the control socket; empty: the default for the node's name
 	SocketGroup  *socket.Group     // OS group whose members may send and receive through the socket, or nil
@@ -122,7 +122,6 @@ func (cfg Config) checkNode() error {
 	return cfg.Cluster.Check()
 }
 
-// checkReadyFile verifies that the ready file's directory exists or will be created by Start.
 func (cfg Config) checkReadyFile() error {
 	if cfg.ReadyFile == "" {
 		return nil

@@ -10,7 +10,6 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// Deliver is like Node.Deliver, but also supports api.KindOutbox.
 func (a *Agent) Deliver(ctx context.Context, d api.Delivery) (r api.Result, err error) {
 	if d.Kind != api.KindOutbox {
 		return a.Node.Deliver(ctx, d)
@@ -24,7 +23,7 @@ func (a *Agent) Deliver(ctx context.Context, d api.Delivery) (r api.Result, err 
 
 // Deliver sends a message. It is the common path for all of the program's entry points.
 func (n *Node) Deliver(ctx context.Context, d api.Delivery) (r api.Result, err error) {
-	ctx = codec.WithHeaders(ctx, d.Headers) // the library reads headers from the context
+	ctx = codec.WithHeaders(ctx, d.Headers)
 	if d.Kind == api.KindRequest && d.Topic == protocol.TopicQuery {
 		r.Reply, err = n.queryState(ctx, d)
 		return r, err
@@ -84,8 +83,8 @@ func (n *Node) deliverToOne(ctx context.Context, d api.Delivery) (r api.Result, 
 	return r, nil
 }
 
-// awaitReceiver waits for the receiver to become available, unless the fast path has already tried to send d. It
-// returns the start time of the first attempt.
+// awaitReceiver returns the start time of the first attempt. It does not wait if the fast path has already tried to
+// send d.
 func (n *Node) awaitReceiver(ctx context.Context, op string, d *api.Delivery, service string) (time.Time, error) {
 	if d.First != nil {
 		return d.First.Started(), nil
@@ -94,7 +93,6 @@ func (n *Node) awaitReceiver(ctx context.Context, op string, d *api.Delivery, se
 	return time.Now(), err
 }
 
-// callOptions converts to into unicast options. For a group, they store the chosen node's name in member.
 func callOptions(to api.SendOptions, member *string) (all []unicast.CallOption) {
 	if to.TTL > 0 {
 		all = append(all, unicast.TTL(to.TTL))

@@ -33,7 +33,6 @@ func (a *Agent) listensTo(topic string) (ok bool, near string) {
 	return false, cmp.Or(missing.Near...)
 }
 
-// Examine diagnoses the cluster.
 func (n *Node) Examine(ctx context.Context, q doctor.Query) (doctor.View, error) {
 	if q.Report {
 		n.awaitTarget(ctx, q.Node)
@@ -66,7 +65,6 @@ func (n *Node) reportOf(ctx context.Context, node string) (doctor.View, error) {
 	return view, nil
 }
 
-// checkAlive returns a fault unless the node is a live member. action is the verb in the message "cannot ACTION NODE".
 func (n *Node) checkAlive(action, node string) error {
 	_, err := n.Cluster.Lookup(node, unicast.ServiceRep)
 	lookup, ok := errors.AsType[*cluster.LookupError](err)

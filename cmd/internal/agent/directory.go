@@ -32,7 +32,6 @@ type lease struct {
 	replaced chan struct{} // closed when a new offer from the same session replaces this one
 }
 
-// Offer advertises o on this node until ctx is done.
 func (a *Agent) Offer(ctx context.Context, o api.Offer) iter.Seq2[api.Provider, error] {
 	return func(yield func(api.Provider, error) bool) {
 		if o.Shared { // share the port before advertising it, so that peers can connect immediately
@@ -71,10 +70,8 @@ func (a *Agent) share(endpoint string) (stop func()) {
 	return a.Cluster.SharePort(uint16(port))
 }
 
-// Router returns the node's router, which other processes use through the control socket to reach other nodes.
 func (a *Agent) Router() underlay.Router { return a.Cluster.Router() }
 
-// lease advertises o, unless another process offers the service on this node.
 func (a *Agent) lease(o api.Offer) (*lease, error) {
 	a.leases.mu.Lock()
 	defer a.leases.mu.Unlock()
@@ -95,7 +92,6 @@ func (a *Agent) lease(o api.Offer) (*lease, error) {
 	return l, nil
 }
 
-// release withdraws the offer, unless the lease was replaced or the node is leaving anyway.
 func (a *Agent) release(service string, l *lease) {
 	a.leases.mu.Lock()
 	defer a.leases.mu.Unlock()
@@ -108,7 +104,6 @@ func (a *Agent) release(service string, l *lease) {
 	}
 }
 
-// Providers yields the nodes that offer service, now and after each change.
 func (a *Agent) Providers(ctx context.Context, service string) iter.Seq2[api.Providers, error] {
 	return func(yield func(api.Providers, error) bool) {
 		if err := codec.ValidService(service); err != nil {

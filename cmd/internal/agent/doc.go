@@ -11,9 +11,4 @@
 // [Start] validates the [Config], binds the sockets, and starts the node and its handlers. [Agent.Run] joins the
 // cluster, reports readiness to systemd and the ready file, and eventually shuts the agent down. [Agent.Reload]
 // applies a changed configuration file to a running agent.
-//
-// # Services of other processes
-//
-// A local process advertises a service with a long-lived call, [Agent.Offer]. The service is withdrawn when that
-// connection closes, so a crashed process leaves nothing advertised.
 package agent

@@ -16,7 +16,7 @@ import (
 
 const drainInterval = 200 * time.Millisecond
 
-// OutboxContents returns what the agent's outboxes hold. It also works after the agent has stopped.
+// OutboxContents also works after the agent has stopped.
 func (a *Agent) OutboxContents() api.OutboxContents {
 	sum := api.OutboxContents{DataDir: a.dataDir()}
 	for _, box := range a.outboxes() {

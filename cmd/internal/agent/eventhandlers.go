@@ -31,7 +31,7 @@ type eventHandler struct {
 	*eventhandler.Handler
 	spec   eventhandler.Spec
 	retire context.CancelCauseFunc
-	done   chan struct{} // closed when the handler has exited
+	done   chan struct{}
 }
 
 func (h *eventHandler) isDone() bool {
@@ -43,7 +43,6 @@ func (h *eventHandler) isDone() bool {
 	}
 }
 
-// check returns an error if specs has a new command that cannot run.
 func (s *eventHandlerSet) check(ctx context.Context, specs []eventhandler.Spec) error {
 	for _, spec := range specs {
 		if slices.ContainsFunc(s.list(), func(h *eventHandler) bool { return h.spec.Line == spec.Line }) {
