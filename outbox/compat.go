@@ -10,7 +10,6 @@ import (
 // This file contains the support for receivers that run an older release, and the deprecated API. The older record
 // formats are in file_record.go, because they are still written.
 
-// nextBatch builds the next batch, and omits the message headers if the receiver does not support them.
 func (o *Outbox) nextBatch(q *queue, spec batchSpec) (*batch, error) {
 	b, err := o.build(q, spec)
 	if err != nil || !b.headers || o.headers == nil || spec.streamed {

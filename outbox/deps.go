@@ -10,7 +10,7 @@ import (
 
 // deps holds the optional interfaces of the Sender and Directory that were passed to Open.
 type deps struct {
-	mail      *unicast.Messenger // if nil, batches are sent one at a time; see messengerOf
+	mail      *unicast.Messenger // if nil, batches are sent one at a time
 	tracker   wiring.LeafTracker
 	groups    *groups              // nil if groups are not supported
 	headers   wiring.HeaderChecker // if nil, every receiver is assumed to support headers
@@ -26,8 +26,8 @@ func resolveDeps(s Sender, dir Directory) deps {
 	return d
 }
 
-// messengerOf returns s if it is a Messenger, and otherwise nil. A type that embeds a Messenger does not qualify,
-// because pipelined batches would bypass its RequestReserved method.
+// messengerOf does not accept a type that embeds a Messenger, because pipelined batches would bypass that type's
+// RequestReserved method.
 func messengerOf(s Sender) *unicast.Messenger {
 	m, _ := s.(*unicast.Messenger)
 	return m

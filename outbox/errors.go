@@ -85,7 +85,6 @@ type FullError struct {
 	Used, Size, Limit int64  // the amount in use, the amount that the message needs, and the maximum
 }
 
-// Values of FullError.What.
 const (
 	fullOfMessages  = "messages"
 	fullOfKeys      = "keys"

@@ -58,7 +58,7 @@ type totals struct {
 	deadSize int64
 	expiry   instant // earliest TTL expiry, or 0
 
-	keys      int     // number of idempotency keys
+	keys      int
 	keysSize  int64   // see keyCost
 	keyExpiry instant // earliest expiry of an idempotency key
 
@@ -69,7 +69,7 @@ type totals struct {
 	resultsSize  int64
 	oldestResult instant // 0 if there are no results
 
-	tombstones int   // number of tombstones in the file
+	tombstones int
 	fileSize   int64 // file size up to the highest page ever used
 }
 
@@ -80,15 +80,12 @@ func (o *Outbox) newChange(tx kv.Tx) *change {
 // then runs f after the commit, with o.mu held.
 func (c *change) then(f func()) { c.after = append(c.after, f) }
 
-// count adds n to a counter after the commit.
 func (c *change) count(field *uint64, n uint64) { c.then(func() { c.o.count(field, n) }) }
 
-// log writes a log message after the commit, with no lock held.
 func (c *change) log(to func(string, ...any), msg string, args ...any) {
 	c.logs = append(c.logs, func() { to(msg, args...) })
 }
 
-// damaged reports damage after the commit.
 func (c *change) damaged(err error) {
 	c.foundDamage = true
 	c.logs = append(c.logs, func() { c.o.damaged(err) })
@@ -106,7 +103,7 @@ func (c *change) resize(st *state, messages, size int64) {
 	c.pending, c.used = c.pending+uint64(messages), c.used+size
 }
 
-// write saves the modified states and refreshes the totals. It runs after all ops have been applied.
+// write runs after all ops have been applied.
 func (c *change) write() {
 	for node, st := range c.states {
 		if st != nil {
@@ -185,7 +182,6 @@ func (o *Outbox) doOp(ctx context.Context, p *op) error {
 	return o.awaitOp(ctx, p)
 }
 
-// submit queues p for the next commit. It can fail with ErrClosed or a *FullError.
 func (o *Outbox) submit(p *op) error {
 	p.Done = make(chan struct{})
 	o.mu.Lock()
@@ -221,8 +217,7 @@ func (o *Outbox) awaitOp(ctx context.Context, p *op) error {
 	})
 }
 
-// commitLoop is the file's only writer. It commits all ops that were queued during the previous sync in one
-// transaction, and finishes the remaining ops when the Outbox closes. Between commits, it reclaims disk space.
+// commitLoop is the file's only writer. It finishes the remaining ops when the Outbox closes.
 func (o *Outbox) commitLoop() {
 	var reclaimAt time.Time // zero if there is nothing to reclaim
 	delay := store.CommitDelay{Max: maxCommitDelay}
@@ -347,7 +342,6 @@ func (o *Outbox) finish(ops []*op, err error) {
 	}
 }
 
-// commitOnce applies ops in one transaction. If inPlace is set, no record is deleted or moved.
 func (o *Outbox) commitOnce(ops []*op, inPlace bool) error {
 	return o.commit(func(c *change) error {
 		c.inPlace = c.inPlace || inPlace
