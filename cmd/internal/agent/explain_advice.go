@@ -28,7 +28,6 @@ func senderOf(node *cluster.Node) sender {
 	return s
 }
 
-// advisePolicy suggests the policy line that would allow the call.
 func (s sender) advisePolicy(op string, to api.SendOptions) api.Advice {
 	switch op { // the policy uses other names for these operations
 	case pipeCommand(to):
@@ -43,7 +42,6 @@ func (s sender) advisePolicy(op string, to api.SendOptions) api.Advice {
 	return api.Advise(`to allow it, add the line "node:%s %s %s" to the "policy" file in that node's identity directory`, s.name, op, to.Topic)
 }
 
-// adviseOffer suggests the policy rule that would let this node connect to a port whose name is reserved.
 func (s sender) adviseOffer(reserved *wiring.ReservedListenerError) api.Advice {
 	if s.hasPublishedPolicy {
 		return api.Advise(`to allow it, add the line %q to the policy with %s, and to this node's local "policy" file if it has one`,

@@ -13,7 +13,6 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// explainGroup explains a call that no member of a group could accept, or whose receiver was shutting down.
 func (c failedCall) explainGroup() *api.Fault {
 	to, err := c.to, c.err
 	switch {
@@ -30,7 +29,6 @@ func (c failedCall) explainGroup() *api.Fault {
 	return nil
 }
 
-// explainLookup explains a call whose receiver is unknown, down or not accepting messages.
 func (c failedCall) explainLookup() *api.Fault {
 	to, err := c.to, c.err
 	switch {
@@ -125,7 +123,6 @@ func similar(err error) string {
 	return api.DidYouMean(lookup.Similar...)
 }
 
-// ago returns a suffix such as " (5s ago)" for a node that has left or failed, or "".
 func ago(err error) string {
 	var lookup *cluster.LookupError
 	if errors.As(err, &lookup) && !lookup.Since.IsZero() {

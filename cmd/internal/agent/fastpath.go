@@ -14,7 +14,6 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// StartCall implements session.FastPath.
 func (a *Agent) StartCall(ctx context.Context, c *unicast.Call, d *api.Delivery, timeout time.Duration, then unicast.Completion, b *flush.Batch) bool {
 	if !a.hasJoined() || d.Owner != "" {
 		return false
@@ -36,7 +35,6 @@ func withHeaders(ctx context.Context, h codec.Headers) context.Context {
 	return codec.WithHeaders(ctx, h)
 }
 
-// PushQuiet implements session.FastPath.
 func (a *Agent) PushQuiet(ctx context.Context, node, topic string, h codec.Headers, body []byte) (done bool, err error) {
 	if a.CheckJoined() != nil {
 		return false, nil
@@ -48,8 +46,7 @@ func (a *Agent) PushQuiet(ctx context.Context, node, topic string, h codec.Heade
 	return true, nil
 }
 
-// PublishQuiet implements session.FastPath. If the message was not published at all, done is false and the caller
-// falls back to Deliver.
+// PublishQuiet returns false if the message was not published at all, and the caller then falls back to Deliver.
 func (a *Agent) PublishQuiet(ctx context.Context, topic string, h codec.Headers, body []byte) (done bool, err error) {
 	if !a.hasJoined() {
 		return false, nil
@@ -62,13 +59,10 @@ func (a *Agent) PublishQuiet(ctx context.Context, topic string, h codec.Headers,
 	return true, err
 }
 
-// AnswerNow implements session.FastPath.
 func (a *Agent) AnswerNow(listenerID string, seq uint64, ans api.Answer, b *flush.Batch) {
 	a.hub.AnswerNow(listenerID, seq, ans, b)
 }
 
-// ProlongHandler implements session.FastPath.
 func (a *Agent) ProlongHandler() (end func()) { return friend.Of(a.Mail).Prolong() }
 
-// SetFrozen implements session.FastPath.
 func (a *Agent) SetFrozen(listenerID string, frozen bool) { a.hub.SetFrozen(listenerID, frozen) }

@@ -17,7 +17,7 @@ import (
 // can read command lines.
 const EnvToken = "PARLEY_HTTP_TOKEN"
 
-// handlerSet runs the [[handler]] tables of an agent. Each has a runner that is attached to the hub.
+// handlerSet runs the [[handler]] tables of an agent.
 type handlerSet struct {
 	agent *Agent
 	log   *slog.Logger
@@ -115,7 +115,7 @@ func match(handlers []*handler, specs []runner.Spec) (matched, rest []*handler) 
 	return matched, rest
 }
 
-// start starts a handler. It returns nil after close.
+// start returns nil after close.
 func (s *handlerSet) start(spec runner.Spec) *handler {
 	s.mu.Lock()
 	defer s.mu.Unlock()
