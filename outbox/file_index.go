@@ -41,8 +41,6 @@ func parseTimeKey(k []byte) (at instant, id ID, ok bool) {
 	return instant(binary.BigEndian.Uint64(k)), id, ok
 }
 
-// growingBucket returns a bucket that is tuned for appends, and creates it if necessary.
-
 func growingBucket(tx kv.Tx, name []byte) kv.Bucket {
 	b := tx.EnsureBucket(name)
 	b.ExpectAppends()
@@ -62,7 +60,6 @@ func firstTime(tx kv.Tx, name []byte) instant {
 	return at
 }
 
-// keysUntil returns up to limit keys with a time at or before last from an index of timeKeys.
 func keysUntil(tx kv.Tx, name []byte, last instant, limit int) (keys [][]byte) {
 	for k := range tx.Bucket(name).Pairs(nil) {
 		if at, _, _ := parseTimeKey(k); at > last || len(keys) == limit {

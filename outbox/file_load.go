@@ -111,7 +111,6 @@ func (c *change) loadQueue(node string, covered uint64) {
 	c.verifyQueue(node)
 }
 
-// verifyQueue corrects the size of a queue, and dead-letters its damaged records.
 func (c *change) verifyQueue(node string) {
 	st := c.state(node)
 	had, bad, causes := st.count, []stored(nil), []error(nil)
@@ -186,8 +185,6 @@ func (o *Outbox) damaged(err error) {
 	o.log.Error("damaged data found on disk", slog.Any("err", err))
 }
 
-// openFile opens and loads the file in dir. If the file's structure is damaged, it salvages the file first, and load
-// then detects what was lost.
 func (o *Outbox) openFile(dir string) (err error) {
 	o.store, err = store.Open(dir, fileName, !o.cfg.noSync, wrapStoreError)
 	if err == nil {

@@ -68,7 +68,6 @@ func (r *record) flags() byte {
 
 func (r *record) queuedAt() time.Time { return time.UnixMilli(max(r.put.UnixMilli(), r.begin)) }
 
-// attemptLimit returns the number of failures after which r becomes a dead letter.
 func (r *record) attemptLimit(configured int64) int64 { return cmp.Or(int64(r.attempts), configured) }
 
 const recordHeader = store.HeaderSize + 16 + 8 + 8 + 8 + 2
@@ -152,7 +151,6 @@ func decodeRecord(id ID, value []byte) (record, error) {
 	return r, nil
 }
 
-// cutExtension decodes the fields that precede the body in formats 2 and 3, and removes them from r.body.
 func (r *record) cutExtension(format int) (err error) {
 	flags, known, b := r.body[0], byte(flagOnce), r.body[1:]
 	if format == jobFormat {
@@ -201,7 +199,6 @@ func (s stored) decode() (record, error) { return decodeRecord(s.ID, s.value) }
 
 func (s stored) jobID() ID { return jobIDOf(s.ID, s.value) }
 
-// queueOf returns the queue of node, which may not exist.
 func queueOf(tx kv.Tx, node string) kv.Bucket {
 	return tx.Bucket(bucketQueues).Bucket([]byte(node))
 }

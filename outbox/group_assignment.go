@@ -41,7 +41,6 @@ type assignment struct {
 
 func (a assignment) maybeHandled() bool { return a.uncertainty != notHandled || a.uncertainBeforeRetry }
 
-// uncertainty records whether an earlier attempt may have handled a message.
 type uncertainty uint8
 
 const (
@@ -50,7 +49,7 @@ const (
 	outcomeLost                 // like possiblyHandled, but the member never reported the outcome
 )
 
-// raise increases d to at least level. A later attempt cannot resolve the uncertainty about an earlier one.
+// raise never lowers d, because a later attempt cannot resolve the uncertainty about an earlier one.
 func (d *uncertainty) raise(level uncertainty) { *d = max(*d, level) }
 
 // These are the assignment flags. Releases up to 0.4 read any flag as flagLost. Release 0.5 ignores flagCrashedOnce and
@@ -112,7 +111,6 @@ func crashStateOf(flags byte) crashState {
 	return state
 }
 
-// cutFreeStarts separates the count of free starts from the text of an assignment that has flagFreeStarts.
 func cutFreeStarts(b []byte) (text []byte, freeStarts uint32) {
 	i := bytes.LastIndex(b, []byte(freeStartsLabel))
 	if i < 0 {
@@ -164,7 +162,6 @@ func (c *change) dropAssignment(id ID) {
 	c.tx.EnsureBucket(bucketAssignments).Delete(idKey(id))
 }
 
-// takeAssignment deletes and returns the attempt history of a delayed job or a dead letter.
 func (c *change) takeAssignment(id ID) assignment {
 	a := readAssignment(c.tx, id)
 	if a != (assignment{}) {
@@ -212,7 +209,6 @@ func (o *Outbox) isCrashSensitive(r *record, a assignment) bool {
 	return r.once || a.uncertainty != notHandled || a.crashes != noCrash || isLastAttempt || mayMissFailOver
 }
 
-// giveUp dead-letters a message. The reason becomes Unknown if an attempt was lost.
 func (c *change) giveUp(s stored, a assignment, reason Reason, text string) {
 	if a.uncertainty == outcomeLost {
 		reason, text = Unknown, text+"; it may have been handled"

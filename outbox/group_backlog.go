@@ -43,8 +43,8 @@ type topicKey struct {
 // A backlogKey holds the routing constraints that the messages of one backlog share.
 type backlogKey struct {
 	avoid          string // sorted names of the members to avoid
-	crashSensitive bool   // see isCrashSensitive
-	suspect        bool   // the messages must run in isolation; see crashState
+	crashSensitive bool
+	suspect        bool // the messages must run in isolation; see crashState
 }
 
 // A backlog lists a topic's messages that are ready to send and have the same routing constraints. It offers them to
@@ -72,7 +72,7 @@ type openFeed struct {
 	offered int // messages offered to the feed and not yet pulled
 }
 
-// topicStateLocked returns the topicState for key, creating it if necessary. o.mu is held.
+// o.mu is held.
 func (p *pool) topicStateLocked(key topicKey) *topicState {
 	if p.topics[key] == nil {
 		p.topics[key] = &topicState{topicKey: key, backlogs: make(map[backlogKey]*backlog), backoff: notNowBackoff}
@@ -88,7 +88,7 @@ func (ts *topicState) backlogOf(m dueMessage, avoid []string) *backlog {
 	return ts.backlogs[key]
 }
 
-// pushLocked adds a message to the end of b. o.mu is held.
+// o.mu is held.
 func (p *pool) pushLocked(b *backlog, m dueMessage) { p.insertLocked(b, len(b.messages), m) }
 
 // putBackLocked returns a message to its original position in b, after a busy member has rejected it. o.mu is held.
@@ -107,8 +107,7 @@ func (p *pool) insertLocked(b *backlog, at int, m dueMessage) {
 	p.offerLocked(b)
 }
 
-// offerLocked tells the feed of b how many messages may be sent now. It opens or closes the feed as needed, and
-// deletes the backlog if it is empty. o.mu is held.
+// offerLocked tells the feed of b how many messages may be sent now. o.mu is held.
 func (p *pool) offerLocked(b *backlog) {
 	ts := b.topicState
 	due := len(b.messages)
@@ -208,7 +207,7 @@ func (p *pool) pull(b *backlog, s *openFeed, claim *unicast.Claim) {
 	})
 }
 
-// bindOldestLocked creates a task for the first message of b that is still queued, or returns nil. o.mu is held.
+// o.mu is held.
 func (p *pool) bindOldestLocked(b *backlog) *task {
 	for len(b.messages) > 0 {
 		m := b.messages[0]
