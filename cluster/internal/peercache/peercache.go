@@ -37,7 +37,6 @@ type Member struct {
 	also [3]netip.AddrPort // other addresses, in case this node restarts in another network; unused slots are zero
 }
 
-// Add adds another address, unless it is already present or the list is full.
 func (m *Member) Add(addr netip.AddrPort) {
 	if free := slices.Index(m.also[:], netip.AddrPort{}); free >= 0 && !slices.Contains(m.Addrs(), addr) {
 		m.also[free] = addr
@@ -66,7 +65,7 @@ type Listed struct {
 	Alive bool
 }
 
-// Cache holds a node's contacts and its saved roster. It is safe for concurrent use.
+// Cache is safe for concurrent use.
 type Cache struct {
 	self, cluster string
 	rosterLimit   int // in bytes
@@ -130,7 +129,6 @@ func (m *Cache) Update(dir string, listed []Listed) error {
 	return m.writeLocked(dir)
 }
 
-// Forget removes the members whose names match, and writes the change to dir.
 func (m *Cache) Forget(dir string, matches func(name string) bool) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -36,7 +36,6 @@ const (
 	StatusUnknown   Status = "unknown"   // only its addresses are known
 )
 
-// Peer is a node that was in the member list.
 type Peer struct {
 	Name   string           `json:"name"`
 	Addrs  []netip.AddrPort `json:"addrs,omitempty"` // none for a leaf

@@ -66,7 +66,6 @@ type Cluster struct {
 	Interval time.Duration // time between one node's routine dials in a small cluster
 }
 
-// Outcome is the result of a dial.
 type Outcome int
 
 const (
@@ -242,7 +241,6 @@ func (e *entry) isBackingOff(shortest, longest time.Duration) bool {
 	return e.answers > 0 && time.Since(e.tried) < min(shortest<<min(e.answers-1, 10), longest)
 }
 
-// Record stores the result of a dial.
 func (s *Set) Record(addr netip.AddrPort, outcome Outcome, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -15,7 +15,6 @@ type Hosts struct {
 	Domains  []string
 }
 
-// Allows reports whether the host of endpoint is the instance's own, or one of the allowed hosts.
 func (r *Record) Allows(endpoint string) bool {
 	if endpoint == "" || endpoint[0] == ':' {
 		return true
@@ -42,8 +41,6 @@ func inDomain(name, domain string) bool {
 	return strings.HasSuffix(canonical(name), canonical(domain))
 }
 
-// Rehost returns endpoint with its host changed from one address to another. An endpoint with any other host is
-// returned unchanged.
 func Rehost(endpoint string, from, to netip.Addr) string {
 	host := codec.Endpoint{URL: endpoint}.Host()
 	if addr, err := netip.ParseAddr(host); err != nil || addr != from {

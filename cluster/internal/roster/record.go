@@ -160,7 +160,6 @@ func (r *Record) Digest() uint64 {
 	return binary.BigEndian.Uint64(sum[:])
 }
 
-// Endpoint returns the endpoint at which r offers service, or the zero value.
 func (r *Record) Endpoint(service string) codec.Endpoint {
 	if offer := r.Offer(service); offer != "" {
 		return codec.Endpoint{URL: r.url(offer), Instance: r.Instance}

@@ -49,7 +49,6 @@ func (s Services) Len() int {
 	return s.tree.Len()
 }
 
-// Get returns the endpoint of a service as it was advertised, or "".
 func (s Services) Get(name string) string {
 	if s.tree == nil {
 		return ""

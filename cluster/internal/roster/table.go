@@ -71,7 +71,6 @@ func NewTable(own string, maxMembers int) *Table {
 
 func (t *Table) Get(key string) *Record { return t.instances[key] }
 
-// Len returns the number of records.
 func (t *Table) Len() int { return len(t.instances) }
 
 func (t *Table) Current(name string) *Record {
@@ -110,16 +109,13 @@ func (t *Table) Gossipers() iter.Seq[*Record] {
 
 func (t *Table) CountListed(status Status) int { return t.index.listed[status] }
 
-// HasDepartedLeaves reports whether the current record for any name is a leaf that has left or failed.
 func (t *Table) HasDepartedLeaves() bool { return len(t.index.leaves.departed) > 0 }
 
-// MemberlistHolds reports whether memberlist considers the instance alive.
 func (t *Table) MemberlistHolds(key string) bool {
 	_, held := t.InMemberlist[key]
 	return held
 }
 
-// Gossiping returns the number of live instances that are not leaves.
 func (t *Table) Gossiping() int { return t.Live - t.Leaves }
 
 // Used returns the number of instances that count against the member limit.
@@ -134,7 +130,6 @@ func (t *Table) MayHold(key string) bool {
 // listed is always allowed, so that replayed records cannot block a restart by filling the table.
 func (t *Table) MayList(name string) bool { return t.Used() < t.max || t.Current(name) != nil }
 
-// HasCapacityFor is like MayList, but applies the leaf limit instead if r is a leaf.
 func (t *Table) HasCapacityFor(r *Record) bool {
 	if r.Leaf {
 		return t.Leaves < t.maxLeaves || t.Current(r.Name) != nil
@@ -244,7 +239,6 @@ func (t *Table) Former(name string) []uint64 {
 	return slices.DeleteFunc(former, func(instance uint64) bool { return instance == records[0].Instance })
 }
 
-// evict drops a departed node if class has more than limit names. It never drops this node.
 func (t *Table) evict(class *nameClass, limit int) {
 	if class.count > limit && len(class.departed) > 0 {
 		t.Remove(class.departed[0].current.Key)
