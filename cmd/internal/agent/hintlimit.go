@@ -21,7 +21,6 @@ type hintLimiter struct {
 	next      time.Time
 }
 
-// try calls search, unless another search is in progress or finished too recently.
 func (b *hintLimiter) try(search func()) {
 	b.mu.Lock()
 	begun := time.Now()

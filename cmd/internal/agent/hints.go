@@ -30,8 +30,7 @@ const (
 	unsupportedQueryTTL = time.Hour // how long to remember that a peer does not support the query
 )
 
-// Nearby searches for likely intended receivers of a message that found none. Commands call it only after the miss,
-// so that successful deliveries are not slowed down.
+// Nearby searches for likely intended receivers of a message that found none.
 func (n *Node) Nearby(ctx context.Context, miss api.Miss) (near api.Nearby, _ error) {
 	switch {
 	case !miss.Accepted:
@@ -73,8 +72,7 @@ func (n *Node) findNearby(ctx context.Context, miss api.Miss) (near api.Nearby) 
 	return near
 }
 
-// sample picks up to maxNearbyNodes nodes to query. It lists the preferred nodes first, then this node, then live
-// members that offer service, and then the other live members.
+// sample picks up to maxNearbyNodes nodes to query, starting with the preferred ones.
 func (n *Node) sample(service string, preferred ...string) []string {
 	nodes := slices.Clone(preferred)
 	add := func(node string) {
@@ -101,7 +99,6 @@ func (n *Node) sample(service string, preferred ...string) []string {
 	return nodes
 }
 
-// findListener returns the first node that reports a listener for a send from this node on topic, or "".
 func (n *Node) findListener(ctx context.Context, topic string) string {
 	ctx, cancel := await.Share(ctx, 0.75)
 	defer cancel()
@@ -122,7 +119,6 @@ func (n *Node) findListener(ctx context.Context, topic string) string {
 	return <-found
 }
 
-// findSubscriber returns a subscription that a publish on topic would reach, if possible at one of the preferred nodes.
 func (n *Node) findSubscriber(ctx context.Context, topic string, preferred []string) (found api.Subscription) {
 	for _, s := range n.subscriptionsAt(ctx, topic, n.sample(pubsub.Service, preferred...)...) {
 		switch {
@@ -155,8 +151,6 @@ func isReachable(s api.Subscription) bool {
 	return s.Error == "" && s.Policy != api.PolicyDenied && s.Policy != api.PolicyRejected
 }
 
-// listenedAt returns the sorted patterns that the nodes listen to. If miss targets a group, only that group's listeners
-// count.
 func (n *Node) listenedAt(ctx context.Context, nodes []string, miss api.Miss) []string {
 	ctx, cancel := await.Share(ctx, 0.5)
 	defer cancel()

@@ -11,7 +11,6 @@ import (
 	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 )
 
-// activity tracks the capacity, state and statistics of a listener or subscriber.
 type activity struct {
 	attached time.Time
 	slots    int              // current limit on concurrent messages

@@ -14,7 +14,6 @@ import (
 	"github.com/parley-mesh/parley/status"
 )
 
-// attach adds a listener and joins its groups. Errors are *api.Fault values.
 func (h *Hub) attach(opts api.ListenOptions) (*listener, error) {
 	h.mu.Lock()
 	defer h.unlock(nil)
@@ -282,14 +281,12 @@ func (h *Hub) findSubscriber(listenerID string) *subscriber {
 	return s
 }
 
-// Size returns the number of attached listeners.
 func (h *Hub) Size() int {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	return len(h.index.byID) - len(h.index.ended)
 }
 
-// Limits returns how full the queues of listeners are.
 func (h *Hub) Limits() []status.Limit {
 	h.mu.Lock()
 	defer h.mu.Unlock()

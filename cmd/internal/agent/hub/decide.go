@@ -18,8 +18,8 @@ const (
 	byAgent                      // the agent prints the message itself
 )
 
-// decideLocked determines whose answer becomes the result of a message with the given audience and kind. All other
-// listeners that print or watch get copies that do not affect the result. For a new message, c is unclaimed.
+// decideLocked picks the decider for a message. All other listeners that print or watch get copies that do not affect
+// the result. For a new message, c is unclaimed.
 //
 // A handler owns its topics even while it is down, draining, or configured but not attached. Otherwise an operator
 // who attaches a listener to debug the handler would consume its jobs.
@@ -65,14 +65,11 @@ func (h *Hub) Reserve(scopes []Scope) {
 	h.rerouteLocked(func(*message) bool { return true })
 }
 
-// reaches reports whether a message to group, which may be empty, can go to a listener that has joined the groups in
-// entered.
 func (h *Hub) reaches(group string, entered []string) bool {
 	return h.isNodeWide(group) || slices.Contains(entered, group)
 }
 
-// isNodeWide reports whether messages to group are delivered as if they were addressed to the node. That is true for
-// tags and for the agent's own groups.
+// isNodeWide reports whether messages to group are delivered as if they were addressed to the node.
 func (h *Hub) isNodeWide(group string) bool {
 	return group == "" || strings.Contains(group, "=") || slices.Contains(h.groups, group)
 }

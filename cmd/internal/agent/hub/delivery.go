@@ -52,8 +52,7 @@ func (d *delivery) event() api.ListenerEvent {
 // maxOffered is the largest body, in bytes, that a Sink is allowed to encode while Hub.mu is locked.
 const maxOffered = 4 << 10
 
-// sendLocked passes d to its listener's client. It writes a small message directly to the connection if no event is
-// ahead of it. Otherwise it queues d for Listen to yield.
+// sendLocked passes d to its listener's client, either directly or by queuing it for Listen to yield.
 func (h *Hub) sendLocked(d *delivery) {
 	l, m := d.to, &d.msg.Message
 	l.enter(d)
@@ -103,7 +102,6 @@ func (h *Hub) finishLocked(d *delivery, r result) {
 	}
 }
 
-// reportServiceTime tells the queue's overload detector how long d held its slot.
 func (d *delivery) reportServiceTime() {
 	m := d.msg
 	if m.wait != nil {
@@ -194,7 +192,6 @@ func (h *Hub) endLocked(l *listener, err error) {
 	l.signal()
 }
 
-// failGivenLocked fails the messages already sent to l, except for jobs that its client may resume after reconnecting.
 func (h *Hub) failGivenLocked(l *listener, err error) {
 	r := result{err: err, attempted: true}
 	if err == errListenerGone && l.hasCrashed {
@@ -239,8 +236,6 @@ func (h *Hub) expectAnswerLocked(d *delivery, due time.Time) {
 	t.due, t.timer = due, time.AfterFunc(time.Until(due), func() { h.handleOverdue(l) })
 }
 
-// handleOverdue cancels the deliveries of l that have passed their deadline, and settles the messages whose cancelled
-// work has not stopped in time.
 func (h *Hub) handleOverdue(l *listener) {
 	h.mu.Lock()
 	defer h.unlock(nil)
