@@ -21,7 +21,6 @@ func (c *change) rememberCancellation(at *attempt) {
 	c.tx.EnsureBucket(bucketCancellations).Put(store.SeqKey(at.query.Attempt), value)
 }
 
-// forgetCancellation deletes a stored cancellation after repeatCancel has returned.
 func (o *Outbox) forgetCancellation(at *attempt) {
 	if !o.isReplicated() || o.delivering.Err() != nil {
 		return

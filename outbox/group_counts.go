@@ -102,8 +102,6 @@ func earlier(a, b time.Time) time.Time {
 	return a
 }
 
-// progressOf reports whether a group job counts as running (see countRunningLocked), and returns when its backoff
-// expires, if it has one.
 func (o *Outbox) progressOf(seqID ID) (isRunning bool, backoffEnd time.Time) {
 	o.mu.Lock()
 	defer o.mu.Unlock()

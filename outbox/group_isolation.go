@@ -51,7 +51,7 @@ func (x *isolation) track(m dueMessage) {
 	x.suspects[m.seq] = struct{}{}
 }
 
-// suspectsAllowedLocked returns how many suspects a backlog may offer now. o.mu is held.
+// o.mu is held.
 func (p *pool) suspectsAllowedLocked() int {
 	if len(p.isolation.members) == 0 || p.maySpreadIsolationLocked() && !p.isolation.paused {
 		return 1
@@ -72,7 +72,7 @@ func (p *pool) maySpreadIsolationLocked() bool {
 	return len(p.isolation.members) == 0 || 2*isolating < len(p.members)
 }
 
-// avoidedByLocked returns the members that should not get the messages of b. o.mu is held.
+// o.mu is held.
 func (p *pool) avoidedByLocked(b *backlog) []string {
 	switch {
 	case !b.key.suspect:
@@ -153,8 +153,7 @@ func (p *pool) trackIsolation(member string, limit <-chan time.Time, done <-chan
 	}
 }
 
-// completesBurst adds d to the time that member has spent on suspects, and reports whether a gap for ordinary jobs is
-// due.
+// completesBurst reports whether a gap for ordinary jobs is due.
 func (p *pool) completesBurst(member string, d time.Duration) bool {
 	p.o.mu.Lock()
 	defer p.o.mu.Unlock()
@@ -170,7 +169,7 @@ func (p *pool) completesBurst(member string, d time.Duration) bool {
 	return false
 }
 
-// updateIsolation calls update with o.mu held, and then offers the suspects again.
+// updateIsolation calls update with o.mu held.
 func (p *pool) updateIsolation(update func()) {
 	p.o.mu.Lock()
 	defer p.o.mu.Unlock()

@@ -63,7 +63,6 @@ type pool struct {
 	serverRejectedAt time.Time // see countsAsFailure
 }
 
-// deliverToGroup runs a pool until q is empty or delivery stops.
 func (o *Outbox) deliverToGroup(q *queue) {
 	ctx, cancel := context.WithCancel(o.delivering)
 	p := &pool{o: o, q: q, ctx: ctx, topics: make(map[topicKey]*topicState), bound: make(map[uint64]*task), retries: make(map[uint64]*retry)}
@@ -91,7 +90,6 @@ func (o *Outbox) deliverToGroup(q *queue) {
 	}
 }
 
-// end closes the feeds and stops the timers. The tasks exit when p.ctx is cancelled.
 func (p *pool) end() {
 	p.o.mu.Lock()
 	defer p.o.mu.Unlock()
@@ -105,8 +103,6 @@ func (p *pool) end() {
 	}
 }
 
-// updateMembers refreshes and returns the group's members. If there is a member that is not in known, the deferred
-// messages are retried immediately.
 func (p *pool) updateMembers(known []string) []string {
 	members := p.o.groups.members(p.q.node)
 	p.o.mu.Lock()
@@ -201,7 +197,7 @@ func (p *pool) add(m dueMessage, r *record, a assignment) {
 	}
 }
 
-// taskOfLocked returns the task that delivers a message, or nil. o.mu is held.
+// o.mu is held.
 func (o *Outbox) taskOfLocked(id ID) *task {
 	if q := o.queues[id.Node]; q != nil && q.pool != nil {
 		return q.pool.bound[id.Seq]

@@ -27,7 +27,7 @@ type retry struct {
 	backoffEnd time.Time
 }
 
-// retryOfLocked returns the retry of a message, creating it if necessary. o.mu is held.
+// o.mu is held.
 func (p *pool) retryOfLocked(m dueMessage, topic string) *retry {
 	r := p.retries[m.seq]
 	if r == nil {
@@ -38,7 +38,7 @@ func (p *pool) retryOfLocked(m dueMessage, topic string) *retry {
 	return r
 }
 
-// forgetRetryLocked discards the retry state of a message that has left its queue. o.mu is held.
+// o.mu is held.
 func (p *pool) forgetRetryLocked(seq uint64) {
 	delete(p.isolation.suspects, seq)
 	if r := p.retries[seq]; r != nil {
@@ -85,8 +85,7 @@ func (p *pool) postponeLocked(t *task) {
 	}
 }
 
-// backOffLocked schedules a message after a failed or lost attempt, and records when its backoff expires. o.mu is
-// held.
+// backOffLocked schedules a message after a failed or lost attempt. o.mu is held.
 func (p *pool) backOffLocked(r *retry, delay time.Duration) {
 	r.backoffEnd = time.Now().Add(delay)
 	p.makeDueAfterLocked(r, delay)
@@ -105,7 +104,7 @@ func (p *pool) makeDueAfterLocked(r *retry, delay time.Duration) {
 	r.timer = timer
 }
 
-// makeDueLocked returns a delayed message to its backlog immediately. o.mu is held.
+// o.mu is held.
 func (p *pool) makeDueLocked(r *retry) {
 	if r.timer != nil {
 		r.stop()
@@ -116,7 +115,7 @@ func (p *pool) makeDueLocked(r *retry) {
 	}
 }
 
-// pauseTopicLocked stops sending the messages of ts for the duration of its next backoff. o.mu is held.
+// o.mu is held.
 func (p *pool) pauseTopicLocked(ts *topicState) {
 	if ts.backoffTimer != nil || p.ended {
 		return
@@ -133,7 +132,7 @@ func (p *pool) pauseTopicLocked(ts *topicState) {
 	p.refreshLocked(ts)
 }
 
-// unpauseTopicLocked resumes sending the messages of ts. o.mu is held.
+// o.mu is held.
 func (p *pool) unpauseTopicLocked(ts *topicState) {
 	if ts.backoffTimer != nil {
 		ts.backoffTimer.Stop()
@@ -178,7 +177,7 @@ func (p *pool) resumeLocked(ts *topicState) {
 	}
 }
 
-// hasDeferredTopicLocked reports whether the members have recently deferred the messages of any topic. o.mu is held.
+// o.mu is held.
 func (p *pool) hasDeferredTopicLocked() bool {
 	for _, ts := range p.topics {
 		if ts.retries > 0 && time.Since(ts.deferredAt) < delivery.AttemptTimeout {
@@ -202,7 +201,7 @@ func (o *Outbox) wakeMessageLocked(id ID) {
 	}
 }
 
-// forgetMessageLocked updates the pool after a message has left its group's queue. o.mu is held.
+// o.mu is held.
 func (o *Outbox) forgetMessageLocked(id ID) {
 	if q := o.queues[id.Node]; q != nil && q.pool != nil {
 		q.pool.forgetRetryLocked(id.Seq)

@@ -79,8 +79,7 @@ func newAttempt(seq uint64, r *record, a assignment) *attempt {
 
 func (t *task) id() ID { return ID{t.q.node, t.seq} }
 
-// newTaskLocked creates and registers a task for a message. The caller must eventually call its end method. o.mu is
-// held.
+// The caller must eventually call the task's end method. o.mu is held.
 func (p *pool) newTaskLocked(m dueMessage, ts *topicState) *task {
 	t := &task{pool: p, dueMessage: m, topicState: ts, wake: make(chan struct{}, 1)}
 	p.bound[m.seq] = t
@@ -89,7 +88,6 @@ func (p *pool) newTaskLocked(m dueMessage, ts *topicState) *task {
 	return t
 }
 
-// end unregisters t, and returns its message to the pool if it needs another attempt.
 func (t *task) end() {
 	t.o.mu.Lock()
 	defer t.o.mu.Unlock()
@@ -196,8 +194,7 @@ func (t *task) rejected(cause error) {
 	}
 }
 
-// conclude records the result of an attempt that the member may have started. If result is pending, conclude first
-// waits for the final one.
+// conclude records the result of an attempt that the member may have started.
 func (t *task) conclude(result codec.OutboxResult) {
 	if result.State == codec.AttemptPending {
 		result = t.awaitResult()
@@ -400,7 +397,6 @@ func (t *task) avoidMember(name string) {
 	}
 }
 
-// sleep waits for d, or until the message is removed or retried.
 func (t *task) sleep(d time.Duration) {
 	select {
 	case <-time.After(d):
