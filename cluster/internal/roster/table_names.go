@@ -10,7 +10,6 @@ type nameIndex struct {
 	members, leaves nameClass
 }
 
-// nameClass holds the names of either the leaves or the other members.
 type nameClass struct {
 	count    int
 	departed departures

@@ -28,7 +28,6 @@ type HostPort struct {
 	Port int
 }
 
-// IsName reports whether h has a host that must be resolved.
 func (h HostPort) IsName() bool { return h.Host != "" && !h.ip.IsValid() }
 
 // ParseRemote is like ParseHostPort, but also requires that the address can be dialed.
@@ -107,7 +106,6 @@ func ParseHostPort(s string, defaultPort int) (HostPort, error) {
 	return out, checkHostName(host)
 }
 
-// checkHostName validates a host name. It accepts the empty string.
 func checkHostName(host string) error {
 	const numeric = "0123456789."
 	switch invalid := strings.TrimLeft(host, numeric+"-_abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ"); {
@@ -151,7 +149,6 @@ func (h HostPort) Resolve(ctx context.Context, lookup Lookup) ([]netip.Addr, err
 	return ips, nil
 }
 
-// CheckHost returns an error unless ip is the address of a single host.
 func CheckHost(ip netip.Addr) error {
 	switch {
 	case !ip.IsValid():

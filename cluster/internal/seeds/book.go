@@ -38,7 +38,6 @@ type Entry struct {
 // HasAnswered reports whether the seed has ever admitted this node or been a live member.
 func (e *Entry) HasAnswered() bool { return !e.firstAnswer.IsZero() }
 
-// IsFailing reports whether the latest attempt failed for a reason other than the seed being this node.
 func (e *Entry) IsFailing() bool { return e.Err != nil && !errors.Is(e.Err, ErrSelf) }
 
 // Schedule determines how often seeds are resolved.
@@ -98,7 +97,7 @@ func (b *Book) Add(seeds []Seed) error {
 	return nil
 }
 
-// countLocked returns the number of seeds that are not implicit. b.mu is held.
+// countLocked requires b.mu.
 func (b *Book) countLocked() (count int) {
 	for _, e := range b.seeds {
 		if !e.Implicit {
@@ -108,7 +107,6 @@ func (b *Book) countLocked() (count int) {
 	return count
 }
 
-// AddImplicit adds a seed from an invitation, unless it is already present.
 func (b *Book) AddImplicit(s Seed) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -172,7 +170,6 @@ func (b *Book) Failed(s Seed, err error) {
 // SetRetired records whether the member at s left gracefully. The flag is cleared when s responds again.
 func (b *Book) SetRetired(s Seed, retired bool) { b.update(s, func(e *Entry) { e.Retired = retired }) }
 
-// Due returns the seeds to resolve now.
 func (b *Book) Due(s Schedule) (due []Seed) {
 	for _, e := range b.Entries() {
 		if e.untilDue(s) == 0 {
@@ -182,7 +179,6 @@ func (b *Book) Due(s Schedule) (due []Seed) {
 	return due
 }
 
-// UntilDue returns the time until the first seed is due, or s.Routine if that is less.
 func (b *Book) UntilDue(s Schedule) time.Duration {
 	rest := s.Routine
 	for _, e := range b.Entries() {

@@ -10,7 +10,6 @@ import (
 	"github.com/parley-mesh/parley/internal/net/underlay"
 )
 
-// CheckNotInterface returns an error if the host of h names a network interface.
 func (h HostPort) CheckNotInterface() error {
 	if !h.IsName() {
 		return nil
@@ -74,7 +73,6 @@ func IsLocal(network underlay.Network, ip netip.Addr) bool {
 	return slices.Contains(localAddrs(), ip)
 }
 
-// localAddrs returns the addresses of the system's interfaces that are up, without zones.
 func localAddrs() (ips []netip.Addr) {
 	interfaces, _ := net.Interfaces() // empty on error
 	for _, i := range interfaces {

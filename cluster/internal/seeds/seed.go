@@ -48,8 +48,6 @@ func Parse(text string, defaultPort int) (Seed, error) {
 	return Seed{Text: text, HostPort: HostPort{Port: defaultPort}, Source: s}, nil
 }
 
-// hosts returns the seed's own host, or the hosts that its source lists. It passes the first malformed entry to
-// skipped, and fails only if there is no valid one.
 func (s Seed) hosts(ctx context.Context, finder discover.Finder, skipped func(error)) (hosts []HostPort, err error) {
 	if s.Source.Kind == "" {
 		return []HostPort{s.HostPort}, nil

@@ -128,7 +128,6 @@ func (f *Fetcher) ownerIfBehind(ctx context.Context, name string) *roster.Record
 	return nil
 }
 
-// query sends q when a slot is free, and returns the answer or nil.
 func (f *Fetcher) query(ctx context.Context, owner *roster.Record, q codec.ServiceQuery) *Answer {
 	select {
 	case f.slots <- struct{}{}:

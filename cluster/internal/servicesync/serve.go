@@ -36,7 +36,6 @@ func (o Own) Answer(q codec.ServiceQuery) ([]byte, error) {
 	}
 	a := codec.ServiceAnswer{Token: q.Token, Owner: q.Owner, Base: q.Since, Revision: o.Revision, Total: visible.Len()}
 	if q.Since != 0 && q.Since <= o.Revision && o.Revision-q.Since <= uint64(len(o.changed)) {
-		// The requester has an earlier revision, and all later changes are still known.
 		names := o.changed[len(o.changed)-int(o.Revision-q.Since):]
 		for _, name := range slices.Compact(slices.Sorted(slices.Values(names))) {
 			a.Services = append(a.Services, codec.Service{Name: name, Endpoint: visible.Get(name)})

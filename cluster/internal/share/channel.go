@@ -60,7 +60,6 @@ func (c *channel) queue(frame outgoing) {
 	c.Control.Wake()
 }
 
-// appendMore is like appendPieces, but waits for the Permit if there is nothing else to write.
 func (c *channel) appendMore(ctx context.Context, b []byte) []byte {
 	for {
 		more, held := c.appendPieces(b)
