@@ -45,7 +45,6 @@ func MessagesIn(numbers, ifUnknown uint64) uint64 {
 	return numbers
 }
 
-// DisplayName formats a node or group for an error message. It quotes and truncates an invalid name.
 func DisplayName(node string) string {
 	if codec.ValidTarget(node) != nil {
 		return fmt.Sprintf("%.64q", node)

@@ -167,8 +167,8 @@ func (g *sharedCommit) batch(j *op) {
 	}
 }
 
-// items handles or skips the items of a batch in order. The sender resends any that remain, unless the batch is
-// streamed and still fresh, in which case processing resumes after the commit.
+// items may stop before the end of the batch. The sender resends the remaining items, unless the batch is streamed and
+// still fresh, in which case processing resumes after the commit.
 func (g *sharedCommit) items(j *op, m *watermark) {
 	batch := &j.batch
 	seq := batch.First
@@ -233,8 +233,8 @@ func (g *sharedCommit) item(j *op, m *watermark, seq uint64, it *codec.OutboxIte
 	return true
 }
 
-// handle runs the handler for a message to this node, and reports whether it succeeded. If it returns false, j.reply
-// has any verdict, or j.running is set because the handler continues in the background.
+// If handle returns false, j.reply has any verdict, or j.running is set because the handler continues in the
+// background.
 func (g *sharedCommit) handle(j *op, seq uint64, it *codec.OutboxItem) (handled bool) {
 	b := g.inbox
 	r := &run{key: watermarkKey(j.from, j.batch.Stream), from: j.from, topic: it.Topic, seq: seq, expires: expiryOf(it, j.arrived), maxOutput: it.MaxOutput}

@@ -51,7 +51,6 @@ func (m *watermark) isConsistentWith(b *codec.OutboxBatch) bool {
 	return true
 }
 
-// fillReply records the settled items in r. It omits the skipped ranges up to acked, which the sender already knows.
 func (m *watermark) fillReply(r *codec.OutboxReply, acked uint64) {
 	r.Last, r.Skipped = m.last, nil
 	for _, s := range m.skipped[m.skipsUpTo(acked):] {
@@ -110,7 +109,6 @@ func (m *watermark) skipsUpTo(acked uint64) (n int) {
 	return n
 }
 
-// trim drops the skipped ranges that the sender has acknowledged, except for the latest KeptSkips.
 func (m *watermark) trim(acked uint64) {
 	if n := m.skipsUpTo(acked) - KeptSkips; n > 0 {
 		m.skipped, m.trimmed = m.skipped[n:], true
@@ -173,8 +171,7 @@ func (g *sharedCommit) full() bool {
 	return in.streams+g.streams >= in.cfg.maxStreams
 }
 
-// sweep evicts some of the streams that have been unused for streamRetention, oldest first. It reads all watermarks,
-// so it runs at most once per sweepInterval.
+// sweep reads all watermarks, so it runs at most once per sweepInterval.
 func (g *sharedCommit) sweep() error {
 	in := g.inbox
 	if time.Since(in.swept) < sweepInterval {

@@ -33,12 +33,10 @@ func resolveDeps(m access.Mailbox, n Named) deps {
 	return d
 }
 
-// senderAuthorizer is a mailbox that knows whether its policy allows a sender to use any topic at all.
 type senderAuthorizer interface {
 	AllowsSome(ctx context.Context, kind string) bool
 }
 
-// failureRecorder is a mailbox that collects policy rejections and failing jobs for the node's status report.
 type failureRecorder interface {
 	wiring.ResultRecorder
 	Failing() *failing.Table

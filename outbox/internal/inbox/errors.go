@@ -15,7 +15,6 @@ var (
 	ErrTxDone   = errors.New("the transaction has finished")
 )
 
-// A refusal is an error that sets the status of the mailbox's reply.
 type refusal struct {
 	status codec.Status
 	err    error

@@ -56,8 +56,8 @@ type groupMember struct {
 }
 
 type activeJob struct {
-	done    chan struct{} // closed when the job finishes
-	queried bool          // the sender has queried the result, so it no longer waits for the original call
+	done    chan struct{}
+	queried bool // the sender has queried the result, so it no longer waits for the original call
 }
 
 type attemptKey struct {
@@ -192,8 +192,6 @@ func (m *groupMember) begin(from string, j *codec.OutboxJob) bool {
 	return true
 }
 
-// end unregisters a job. It remembers a failed, lost or delayed result for later queries. It reports whether a query
-// arrived while the job was running.
 func (m *groupMember) end(from string, j *codec.OutboxJob, result codec.OutboxResult) (queried bool) {
 	key := receiptKey(from, j.ID)
 	m.attempts.Lock()
@@ -207,7 +205,7 @@ func (m *groupMember) end(from string, j *codec.OutboxJob, result codec.OutboxRe
 	return active.queried
 }
 
-// rememberLocked stores the result of an attempt. m.attempts is held.
+// m.attempts is held.
 func (m *groupMember) rememberLocked(attempt attemptKey, result codec.OutboxResult, closedByQuery bool) {
 	if len(m.results) == maxResults {
 		m.evictResultLocked()
@@ -218,7 +216,7 @@ func (m *groupMember) rememberLocked(attempt attemptKey, result codec.OutboxResu
 	m.order[class] = append(m.order[class], attempt)
 }
 
-// evictResultLocked deletes the oldest result of the largest class. m.attempts is held.
+// m.attempts is held.
 func (m *groupMember) evictResultLocked() {
 	var most []attemptKey
 	var largest resultClass
@@ -236,7 +234,7 @@ func (m *groupMember) evictResultLocked() {
 	m.noteEvictionLocked(oldest.from)
 }
 
-// noteEvictionLocked records that a result or receipt of sender was evicted. m.attempts is held.
+// m.attempts is held.
 func (m *groupMember) noteEvictionLocked(sender string) {
 	if len(m.evicted) < maxEvicted {
 		m.evicted[sender] = true
@@ -305,7 +303,6 @@ func (m *groupMember) commitJob(r *run, tx *deferredTx, j *codec.OutboxJob, out 
 	return resultHandled
 }
 
-// answerQuery replies with the result of an attempt. It waits up to queryHold for a running handler.
 func (m *groupMember) answerQuery(ctx context.Context, peer string, body []byte) ([]byte, error) {
 	src, body, err := m.cutSource(ctx, peer, body)
 	if err != nil {
