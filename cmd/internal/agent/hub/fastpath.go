@@ -22,8 +22,7 @@ var errGivenBack = fmt.Errorf("%w: %w", unicast.ErrBusy, errUnseen)
 // fastMessages pools zeroed messages for the fast path. Allocating them would cost 5% of its throughput.
 var fastMessages = sync.Pool{New: func() any { return new(message) }}
 
-// Start implements unicast.Starter. It accepts a message only if a listener can take it immediately and no other
-// listener needs a copy.
+// Start accepts a message only if a listener can take it immediately and no other listener needs a copy.
 func (h *Hub) Start(p *unicast.Pending, um *unicast.Message, b *flush.Batch) bool {
 	id, now := um.ID.String(), time.Now()
 	m := fastMessages.Get().(*message)
@@ -73,8 +72,7 @@ func (h *Hub) scheduleSweepLocked(l *listener) {
 	}
 }
 
-// sweep cancels the fast-path messages whose senders have given up. It reschedules itself while any fast-path messages
-// are unanswered.
+// sweep cancels the fast-path messages whose senders have given up.
 func (h *Hub) sweep() {
 	var b flush.Batch
 	defer b.Flush()

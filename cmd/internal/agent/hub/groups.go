@@ -12,7 +12,6 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// Membership joins and leaves groups. *cluster.Node implements it.
 type Membership interface {
 	Enter(group string) error
 	Exit(group string) error
@@ -52,7 +51,6 @@ func (h *Hub) Slots(group, topic string) *unicast.Slots {
 	return nil
 }
 
-// poolForLocked returns the pool of a group's messages on topic, or nil if no listener answers them.
 func (h *Hub) poolForLocked(group, topic string) *pool {
 	set := make([]*listener, 0, 8) // usually stays on the stack
 	for _, l := range h.audienceOfLocked(group, topic).listeners {

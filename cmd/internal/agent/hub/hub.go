@@ -25,15 +25,15 @@ type Hub struct {
 	node   string
 	mode   Print
 	print  func(context.Context, api.Message) error
-	proven bool // certificates prove the names of senders
+	proven bool
 	member Membership
 	pubsub *pubsub.Topics
-	groups []string // groups that the agent itself has joined
+	groups []string
 
 	// Code that changes a listener or a message must release mu by calling h.unlock.
 	mu             sync.Mutex
 	state          state
-	isShuttingDown bool // set by ExpectShutdown
+	isShuttingDown bool
 	memory         *budget.Budget
 	index          listenerIndex
 	bySecret       map[string]*listener // listeners that can be resumed; see resume.go
@@ -74,7 +74,6 @@ const (
 	closed
 )
 
-// ErrStopping rejects a message or a listener because the agent is shutting down.
 var ErrStopping = errors.New("the node is shutting down")
 
 type Config struct {
@@ -85,7 +84,6 @@ type Config struct {
 	Groups []string                                 // groups that the agent itself joins
 }
 
-// New returns a Hub without listeners.
 func New(cfg Config) *Hub {
 	h := &Hub{
 		node: cfg.Node, mode: cfg.Mode, print: cfg.Print, proven: cfg.Proven, groups: cfg.Groups,

@@ -27,7 +27,6 @@ type listenerIndex struct {
 // maxCached bounds the audience cache, because senders control the topics.
 const maxCached = 1 << 14
 
-// An address is the destination of a message. group may be empty.
 type address struct{ group, topic string }
 
 // An audience is the set of listeners that match an address.

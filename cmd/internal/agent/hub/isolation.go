@@ -21,7 +21,6 @@ type process struct {
 
 func (l *listener) isUnreserved() bool { return l.process.reservedBy == nil }
 
-// joinProcessLocked links the new listener l with the other listeners of its client.
 func (h *Hub) joinProcessLocked(l *listener) {
 	if l.opts.Process == nil {
 		return
@@ -103,7 +102,6 @@ func (h *Hub) reserve(m *message) (best *listener, err error) {
 	return best, nil
 }
 
-// awaitIdle waits until the process of l has no jobs or l stops serving. It returns false if ctx is done first.
 func (h *Hub) awaitIdle(ctx context.Context, l *listener) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()

@@ -8,7 +8,6 @@ import (
 	"github.com/parley-mesh/parley/internal/limit/budget"
 )
 
-// Memory limits.
 const (
 	queueBytes   = 8 << 20  // per listener, for its queued pushes and broadcasts or its unconfirmed copies
 	copiesBytes  = 64 << 20 // for the copies of all listeners; a shared body counts once
@@ -126,7 +125,6 @@ func (l *listener) isFinished() bool {
 	return !takes || l.waiting.next(last) == nil
 }
 
-// enter gives d the listener's next sequence number and accounts for it.
 func (l *listener) enter(d *delivery) {
 	l.seq++
 	l.taken++

@@ -10,13 +10,10 @@ import (
 // This file limits the memory of queued messages that are delivered in order, such as pushes and broadcasts. Other
 // queued messages are charged to their connections, and copies.go limits the copies.
 
-// stallTimeout is how long a push waits for a printing listener that is full and confirms nothing.
 const stallTimeout = time.Second
 
-// cost returns the memory that m uses while it waits in the given number of queues.
 func (m *message) cost(queues int) int { return len(m.Body) + messageBytes + queues*entryBytes }
 
-// charge charges the memory of a queued message to one of its listeners, preferring one that is within its limit.
 func (m *message) charge() {
 	if !m.lane.isOrdered() {
 		return
@@ -72,8 +69,7 @@ func (h *Hub) fullQueuesLocked(m *message) (full []*listener) {
 	return full
 }
 
-// fullPrinterLocked returns a full printing listener that the new message m must wait for, or nil. Stalled listeners
-// are not waited for.
+// fullPrinterLocked returns a full printing listener that the new message m must wait for, or nil.
 func (h *Hub) fullPrinterLocked(m *message) *listener {
 	a := h.audienceOfLocked(m.Group, m.Topic)
 	if h.decideLocked(a, m.Kind, m.claim) != byPrinters {

@@ -23,7 +23,7 @@ type message struct {
 	ctx          context.Context // cancelled when the sender gives up
 	expires      time.Time       // latest time at which handling may start; zero if unlimited
 	acknowledged bool            // the sender is no longer waiting, so a rejection would lose the message
-	isQuery      bool            // see wiring.IsQuery
+	isQuery      bool
 	lane         laneKey
 
 	// Either done or pending receives the result. pending is used on the fast path, where the body is not kept.
@@ -63,7 +63,7 @@ const (
 	queued           // waiting for a slot, or for an absent listener
 	assigned         // given to an answering listener
 	atPrinters       // waiting for the first confirmation of a copy
-	settled          // has a result
+	settled
 )
 
 // A claim restricts which listeners may still settle a message.
@@ -102,7 +102,6 @@ var (
 	errUnseen = errors.New("the listener returned the message unhandled")
 )
 
-// ErrNotStarted rejects a message that timed out before a listener was free.
 var ErrNotStarted = fmt.Errorf("%w: "+wiretext.NoFreeListener, unicast.ErrBusy)
 
 // errCancelled rejects a message before its deadline, because its sender cancelled it or is listed as failed, or
