@@ -59,8 +59,7 @@ func newIsolation(workers wiring.Isolator) *isolation {
 	return &isolation{local: local, workers: workers, noSlots: unicast.NewSlots(0), drains: make(map[string]drainBackoff)}
 }
 
-// runJob calls the handler for a group job, in isolation if the sender requested that. It returns an ErrNotNow if the
-// job may not start yet.
+// runJob returns an ErrNotNow if the job may not start yet.
 func (m *groupMember) runJob(r *run, tx *Tx, msg Message, j *codec.OutboxJob) error {
 	isolated := friend.Of(j).Isolated
 	if isolated {
@@ -129,7 +128,6 @@ func (m *groupMember) awaitWorker(r *run, msg *Message) (release func(), err err
 	return release, err
 }
 
-// reserve waits until a worker is idle and reserved for msg.
 func (x *isolation) reserve(ctx context.Context, msg *Message) (release func(), err error) {
 	x.mu.Lock()
 	backoff := x.drains[msg.Group]

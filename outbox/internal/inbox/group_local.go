@@ -90,7 +90,6 @@ func (l *localJobs) release() {
 	l.reservedFor = ""
 }
 
-// IsReserved implements wiring.Isolator.
 func (l *localJobs) IsReserved(_, _ string) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -26,8 +26,8 @@ const (
 	maxUnsyncedBytes = 16 << 20
 )
 
-// commitReceipt commits tx together with the receipt and the output of j. It releases the job's slot before the
-// commit finishes if the sender allows that and the disk is keeping up.
+// commitReceipt releases the job's slot before the commit finishes if the sender allows that and the disk is keeping
+// up.
 func (m *groupMember) commitReceipt(r *run, tx *deferredTx, j *codec.OutboxJob, out *codec.OutboxOutput) error {
 	weight := int64(max(len(j.Item.Body)+len(tx.result), maxUnsyncedBytes/maxUnsyncedJobs))
 	unsynced := m.unsynced.Add(weight)
@@ -57,7 +57,6 @@ func (m *groupMember) hasReceipt(from string, id [16]byte) (bool, error) {
 	return value != nil, err
 }
 
-// writeReceipt adds the receipt for j, and deletes those that j acknowledges.
 func (m *groupMember) writeReceipt(tx *Tx, from string, j *codec.OutboxJob) {
 	top := tx.top()
 	count, _ := binary.Varint(tx.Get(receiptBucket, []byte(receiptCount)))

@@ -33,7 +33,6 @@ func (b *Inbox) maxBatchSize() uint32 {
 	return 0
 }
 
-// Named provides the name of an Inbox's node. *cluster.Node implements it.
 type Named interface{ Name() string }
 
 // Message is a delivered message. outbox.Message documents the fields.
@@ -81,7 +80,7 @@ type Inbox struct {
 	quiet   *ratelog.Log // rate-limited, for events that peers can cause
 	counters
 
-	name string // the node's name
+	name string
 	runs runs
 
 	serverCheck atomic.Pointer[ServerCheck]
@@ -103,7 +102,7 @@ type Inbox struct {
 	committing sync.Mutex // held during a commit, and while adding to views
 	views      sync.Map   // set of open *view values
 
-	wake    chan struct{} // buffered
+	wake    chan struct{}
 	worker  sync.WaitGroup
 	closing await.Once
 }
@@ -146,8 +145,6 @@ func Open(dir string, m access.Mailbox, n Named, h Handler, cfg Config) (*Inbox,
 	return b, nil
 }
 
-// openFile opens and loads the file in dir. If that fails, it falls back to a disabled store if the configuration
-// allows it.
 func (b *Inbox) openFile(dir string) (err error) {
 	if b.store, err = openStore(dir, !b.cfg.NoSync, b.cfg.WrapError); err == nil {
 		if err = b.load(b.name); err == nil {
@@ -212,7 +209,6 @@ func (b *Inbox) damaged(err error) {
 	b.log.Error("damaged data found on disk", slog.Any("err", err))
 }
 
-// beginCall adds the caller to b.calls. It returns false if the Inbox is closed.
 func (b *Inbox) beginCall() bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -251,7 +247,6 @@ func (b *Inbox) Forget(ctx context.Context, sender string) (streams int, err err
 	return streams, nil
 }
 
-// Close cancels the handlers, waits for them, closes the file and releases the reserved topics.
 func (b *Inbox) Close() (err error) {
 	b.closing.Do(func() {
 		err = b.stop()

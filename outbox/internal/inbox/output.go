@@ -68,7 +68,6 @@ func (b *Inbox) outputFor(seq uint64, wanted uint32, result []byte) *codec.Outbo
 	return limitOutput(&codec.OutboxOutput{Seq: seq, Body: result}, min(int64(wanted), b.maxAnswer()-delivery.AnswerOverhead))
 }
 
-// limitOutput returns out, or an explanation instead if out exceeds limit. out may be nil.
 func limitOutput(out *codec.OutboxOutput, limit int64) *codec.OutboxOutput {
 	if out == nil || out.Missing || int64(len(out.Body)) <= limit {
 		return out
@@ -193,7 +192,6 @@ func (b *Inbox) trimUnstored(held map[string][]byte) map[string][]byte {
 	return nil // even the pending deletions exceed the limit
 }
 
-// gatherOutputs deletes the outputs of a stream that the batch acknowledges, and adds the others to the reply.
 func (g *sharedCommit) gatherOutputs(j *op, key string, last uint64) error {
 	j.outputBytes = 0
 	if j.batch.ReplyKiB == 0 {

@@ -12,8 +12,8 @@ import (
 
 var errResultForbidden = fmt.Errorf("%w; for a job with a result, the policy must also allow request on the topic", unicast.ErrForbidden)
 
-// checkPolicy returns an error, and counts the rejection, if this node's policy forbids a message. A message that
-// wants a result also needs the "request" permission, because a result is equivalent to a reply.
+// checkPolicy also requires the "request" permission for a message that wants a result, because a result is equivalent
+// to a reply.
 func (b *Inbox) checkPolicy(ctx context.Context, from string, it *codec.OutboxItem) error {
 	switch {
 	case !b.allows(ctx, "outbox", it.Topic):
@@ -26,9 +26,8 @@ func (b *Inbox) checkPolicy(ctx context.Context, from string, it *codec.OutboxIt
 	return nil
 }
 
-// allows reports whether this node's policy lets a sender use topic for a kind of message. ctx is the context passed
-// to the Reserve callback, and carries the policy. A Mailbox with an Allows method can only restrict the policy
-// further.
+// allows needs the context that was passed to the Reserve callback, because that context carries the policy. A Mailbox
+// with an Allows method can only restrict the policy further.
 func (b *Inbox) allows(ctx context.Context, kind, topic string) bool {
 	if p := b.deps.authorizer; p != nil && !p.Allows(ctx, kind, topic) {
 		return false

@@ -113,7 +113,7 @@ func (b *Inbox) finishRun(r *run, result codec.OutboxResult) {
 	b.runs.handlers.Done()
 }
 
-// endLocked sets the result of r, unless it already has one. x.mu is held.
+// x.mu is held.
 func (x *runs) endLocked(r *run, result codec.OutboxResult) {
 	if !r.ended.IsZero() {
 		return
@@ -133,7 +133,6 @@ func (x *runs) endLocked(r *run, result codec.OutboxResult) {
 	x.changed.Notify()
 }
 
-// find returns the active run and the unreported run for key. Either may be nil.
 func (x *runs) find(key string) (active, unreported *run) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
@@ -252,7 +251,6 @@ func (b *Inbox) resultOf(r *run, err error) codec.OutboxResult {
 	return result
 }
 
-// isOwnStoreFault reports whether a handler has failed because the file of this inbox became unusable while it ran.
 func (b *Inbox) isOwnStoreFault(err error) bool {
 	if !errors.As(err, new(*store.DisabledError)) {
 		return false
