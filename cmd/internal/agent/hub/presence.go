@@ -55,7 +55,6 @@ func (l *listener) computePresence(hub state) presence {
 	return down
 }
 
-// watchAbsence schedules a recomputation of l's presence for when recoveryTimeout expires.
 func (h *Hub) watchAbsence(l *listener) {
 	if l.absence != nil {
 		l.absence.Stop()
@@ -76,8 +75,7 @@ func (h *Hub) watchAbsence(l *listener) {
 	})
 }
 
-// rememberEndedLocked keeps the detached listener l so that messages can wait for its successor. Beyond maxEnded, it
-// forgets the oldest detached listener whose queue is empty.
+// rememberEndedLocked keeps the detached listener l so that messages can wait for its successor.
 func (h *Hub) rememberEndedLocked(l *listener) {
 	r := &h.index
 	r.ended = append(r.ended, l)

@@ -115,7 +115,6 @@ func (q *queue) begin(m *message) {
 	q.busy[m.lane], q.latest[m.lane] = true, m.number
 }
 
-// release lets the next message of a lane begin.
 func (q *queue) release(key laneKey) {
 	if key.isOrdered() {
 		delete(q.busy, key)

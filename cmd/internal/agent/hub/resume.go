@@ -23,10 +23,8 @@ import (
 // is at most a second.
 const reconnectWindow = 2 * time.Second
 
-// maxOrphans bounds Hub.orphans. Beyond it, an arbitrary entry is dropped.
 const maxOrphans = 4096
 
-// resumption is a listener's state for resuming jobs.
 type resumption struct {
 	expected          map[string]bool // IDs of the jobs that its client holds and that have not been redelivered yet
 	reconnectDeadline time.Time       // end of reconnectWindow; set only for a reconnected client whose earlier listener is unknown
@@ -50,8 +48,7 @@ func (h *Hub) lose(l *listener) {
 	h.detachLocked(l)
 }
 
-// isResumable reports whether d can be handed to its client again after a reconnect. That requires a stored job that is
-// either unsettled or was told to stop.
+// isResumable reports whether d can be handed to its client again after a reconnect.
 func (d *delivery) isResumable() bool {
 	return d.to.opts.Resume != "" && d.msg.Kind == api.KindOutbox && (d.msg.at == d || d.stopped != nil)
 }
@@ -88,7 +85,6 @@ func (h *Hub) isOrphan(id string) bool {
 	return h.orphans[id] != ""
 }
 
-// releaseJobsLocked fails the jobs that are held for the detached listener l, and forgets its secret.
 func (h *Hub) releaseJobsLocked(l *listener, err error) {
 	if l.release != nil {
 		l.release.Stop()
@@ -101,8 +97,7 @@ func (h *Hub) releaseJobsLocked(l *listener, err error) {
 	l.overdue.stop()
 }
 
-// resumeLocked gives the new listener l the jobs of the earlier listener with the same secret. It also records the jobs
-// that l's client says it holds.
+// resumeLocked gives the new listener l the jobs of the earlier listener with the same secret.
 func (h *Hub) resumeLocked(l *listener) {
 	if l.opts.Resume == "" {
 		return

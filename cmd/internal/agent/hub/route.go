@@ -77,7 +77,6 @@ func (h *Hub) rerouteLocked(match func(*message) bool) {
 	}
 }
 
-// fits reports whether l is a handler that may get m when it has a free slot.
 func (m *message) fits(l *listener) bool { return l.isServingHandler() && l.admits(m) }
 
 func (l *listener) isServingHandler() bool { return l.role == answers && l.presence == serving }
@@ -93,7 +92,6 @@ func (l *listener) admits(m *message) bool {
 	return l.process.reservedBy == nil && l.abandoned[m.lineage()] == nil
 }
 
-// nextFree returns the least recently used answering listener that can start m now, or nil.
 func nextFree(listeners []*listener, m *message) (next *listener) {
 	for _, l := range listeners {
 		if m.fits(l) && l.hasSlot() && (next == nil || l.lastAssigned < next.lastAssigned) && l.waiting.isNextInLane(m) {
@@ -163,7 +161,6 @@ func (h *Hub) assignLocked(m *message, l *listener) {
 	h.occupyLocked(d, now)
 }
 
-// occupyLocked records that d holds a slot of its listener, and moves that listener to the end of the rotation.
 func (h *Hub) occupyLocked(d *delivery, now time.Time) {
 	l, m := d.to, d.msg
 	m.stage, m.at = assigned, d
@@ -253,7 +250,6 @@ func (h *Hub) leaveLocked(m *message, p queueEntry) {
 	h.touchLocked(p.at)
 }
 
-// listLocked adds m to the messages that rerouteLocked considers.
 func (h *Hub) listLocked(m *message) {
 	if m.entry == nil {
 		m.entry = insertInOrder(&h.waiting, m)
@@ -267,7 +263,6 @@ func (h *Hub) unlistLocked(m *message) {
 	}
 }
 
-// shed rejects the queued message m because its listeners are overloaded.
 func (h *Hub) shed(m *message, wait *overload.Wait) {
 	h.mu.Lock()
 	defer h.unlock(nil)

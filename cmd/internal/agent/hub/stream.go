@@ -36,7 +36,6 @@ type mark struct {
 	bytes int
 }
 
-// releaseLocked records the answer to seq, and reports whether that was a mark.
 func (s *stream) releaseLocked(seq uint64) bool {
 	i := slices.IndexFunc(s.marks, func(m mark) bool { return m.seq == seq })
 	if i < 0 {
@@ -59,8 +58,7 @@ func (s *subscriber) streamOptions(topics *pubsub.Topics) []pubsub.SubscribeOpti
 	return options
 }
 
-// handleStreamed is the subscription handler of a stream. It waits for the client's answer only if the publisher
-// wants an acknowledgment.
+// handleStreamed waits for the client's answer only if the publisher wants an acknowledgment.
 func (s *subscriber) handleStreamed(ctx context.Context, m pubsub.Message) error {
 	if m.Acked {
 		return s.handle(ctx, m)
@@ -123,7 +121,7 @@ func (s *subscriber) mark(ctx context.Context) (seq uint64) {
 }
 
 // awaitHandled waits until the client has handled all messages streamed so far, the subscription closes, or ctx is
-// done. It sends a mark without a message, and waits for the answer.
+// done.
 func (s *subscriber) awaitHandled(ctx context.Context) {
 	s.mu.Lock()
 	s.seq++

@@ -51,7 +51,6 @@ type subscriber struct {
 	missed  int // queued messages that the client did not get
 }
 
-// subscriberState tracks how far the client has gone in closing its subscription.
 type subscriberState uint8
 
 const (
@@ -165,8 +164,6 @@ func (s *subscriber) emit(ctx context.Context, ev api.ListenerEvent) bool {
 // lastNoticeTimeout is how long an agent that is shutting down waits to tell a client about missed messages.
 const lastNoticeTimeout = 10 * time.Millisecond
 
-// notifyLagged tells the client about missed messages. Once stopping is done, it waits only briefly for a client that
-// does not read.
 func (s *subscriber) notifyLagged(stopping context.Context, missed int) {
 	ev := api.ListenerEvent{Type: api.ListenerLagged, Lost: missed}
 	if s.emit(stopping, ev) {
@@ -345,8 +342,6 @@ func (s *subscriber) begin() (seq uint64, limit time.Duration, answered chan api
 	return s.seq, s.answerLimit(), s.pending[s.seq]
 }
 
-// forget stops waiting for the answer to seq. It unsubscribes once the message limit is reached and no answers are
-// pending.
 func (s *subscriber) forget(seq uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -407,8 +402,6 @@ func (s *subscriber) retireLocked(to subscriberState) {
 	s.changed.Notify()
 }
 
-// finalState returns the state of a closed subscription, and the number of queued messages that its client did not
-// get.
 func (s *subscriber) finalState() (_ subscriberState, left int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

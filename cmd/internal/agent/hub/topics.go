@@ -16,7 +16,6 @@ import (
 // printed.
 type Print int
 
-// The modes of printing.
 const (
 	PrintLog      Print = iota // messages without a topic, except those from outboxes
 	PrintTerminal              // messages without a topic
@@ -63,7 +62,6 @@ func (h *Hub) rememberPatternsLocked(l *listener) {
 	}
 }
 
-// isListed reports whether Topics and Served include the patterns of l.
 func (l *listener) isListed() bool { return l.role != watches && l.presence < draining }
 
 // Topics returns the sorted patterns of the listeners that handle messages.
@@ -191,7 +189,7 @@ var withoutSeparators = strings.NewReplacer(".", "", "/", "", "-", "", "_", "", 
 type NoListenerError struct {
 	Topic  string
 	detail string
-	Near   []string // similar topics; set only if the topic never had a listener
+	Near   []string // similar topics; set only if the hub remembers no listener for the topic
 }
 
 const NoListenerText = wiretext.NoListenerForTopic
