@@ -105,8 +105,7 @@ func (x *runs) awaitIdle(ctx context.Context) {
 	x.changed.Await(&x.mu, ctx.Done(), nil, func() bool { return len(x.active) == 0 })
 }
 
-// abandon finishes the runs whose handlers have ignored their cancellation. It returns the runs in cancelled that the
-// shutdown has interrupted.
+// abandon finishes the runs whose handlers have ignored their cancellation.
 func (x *runs) abandon(cancelled []*run) (stopped []*run) {
 	x.mu.Lock()
 	defer x.mu.Unlock()

@@ -45,7 +45,6 @@ func (b *Inbox) cutSource(ctx context.Context, peer string, request []byte) (sou
 // ServerCheck reports whether a node that is not in Config.OutboxServers is a server of the same outbox.
 type ServerCheck func(ctx context.Context, node string) bool
 
-// SetServerCheck makes the Inbox also accept shared jobs from any node for which check returns true.
 func (b *Inbox) SetServerCheck(check ServerCheck) { b.serverCheck.Store(&check) }
 
 func (b *Inbox) isServer(ctx context.Context, peer string) bool {

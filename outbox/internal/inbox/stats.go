@@ -44,7 +44,6 @@ func (c *counters) counted() Stats {
 	return c.stats
 }
 
-// Stats returns a snapshot.
 func (b *Inbox) Stats() Stats {
 	s := b.counted()
 	s.Disabled, s.Remedy, s.WriteError = b.store.Condition()

@@ -23,9 +23,9 @@ type Tx struct {
 	layers   []*layer // uncommitted writes; the last layer belongs to this transaction
 	readOnly bool
 	done     bool
-	err      error        // a read error, which fails the transaction
-	begin    func() error // if set, called on first use
-	result   []byte       // set by SetResult, otherwise nil
+	err      error // a read error, which fails the transaction
+	begin    func() error
+	result   []byte // set by SetResult, otherwise nil
 }
 
 func (tx *Tx) top() *layer { return tx.layers[len(tx.layers)-1] }
@@ -126,7 +126,6 @@ func (tx *Tx) writes(bucket string, key []byte) (*layer, error) {
 	return tx.top(), nil
 }
 
-// Range yields copies of the pairs whose keys begin with prefix, in byte order.
 func (tx *Tx) Range(bucket string, prefix []byte) iter.Seq2[[]byte, []byte] {
 	return func(yield func(k, v []byte) bool) {
 		if !tx.usable() {
@@ -156,7 +155,6 @@ func (tx *Tx) Range(bucket string, prefix []byte) iter.Seq2[[]byte, []byte] {
 	}
 }
 
-// SetResult copies body as the handler's result. It does not begin the transaction.
 func (tx *Tx) SetResult(body []byte) {
 	if !tx.done {
 		tx.result = append([]byte{}, body...)

@@ -18,7 +18,6 @@ const (
 	chunkBytes   = 1 << 20
 )
 
-// View runs fn in a read-only transaction on a snapshot, without blocking the worker.
 func (b *Inbox) View(fn func(*Tx) error) error {
 	if !b.beginCall() {
 		return store.ErrClosed
@@ -52,7 +51,6 @@ type view struct {
 	err  error // set if undo is incomplete
 }
 
-// preserve saves the values that committing l will replace.
 func (v *view) preserve(l *layer) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -107,7 +105,6 @@ type chunk struct {
 	pairs          map[string][]byte
 }
 
-// fill reads up to limit pairs of the file into c, and sets c.next.
 func (v *view) fill(c *chunk, limit int) error {
 	err := v.store.View(func(tx *bbolt.Tx) error {
 		size := 0

@@ -83,7 +83,7 @@ func (b *Inbox) enqueue(j *op) error {
 	return nil
 }
 
-// addWaitingLocked adjusts the queued bytes of j's sender and of the Inbox. b.mu is held.
+// b.mu is held.
 func (b *Inbox) addWaitingLocked(j *op, bytes int) {
 	b.waiting += bytes
 	b.shares[j.from] += bytes
@@ -109,7 +109,6 @@ func (b *Inbox) withdraw(j *op) bool {
 	return i >= 0
 }
 
-// work runs the queued ops until the Inbox is closed. Ops that are queued at the same time share a commit.
 func (b *Inbox) work() {
 	delay := store.CommitDelay{Max: maxCommitDelay}
 	for {
@@ -163,7 +162,6 @@ func (b *Inbox) putBack(ops []*op) {
 	b.ops = slices.Concat(ops, b.ops)
 }
 
-// rejectNew fails all ops except the transactions of running handlers, which it returns.
 func (b *Inbox) rejectNew(ops []*op) (rest []*op) {
 	for _, j := range ops {
 		if j.ofHandler {
@@ -306,8 +304,8 @@ func (b *Inbox) commit(l *layer) error {
 // combined changes in one bbolt transaction.
 type sharedCommit struct {
 	inbox *Inbox
-	layer *layer // the pending writes
-	base  *view  // the committed data
+	layer *layer
+	base  *view
 	end   time.Time
 
 	tally   map[*uint64]uint64 // added to the counters after the commit
@@ -323,7 +321,7 @@ func (g *sharedCommit) run(j *op) {
 	j.parked, j.unfinished = false, false
 	switch {
 	case j.ctx.Err() != nil:
-		j.Err = await.Cause(j.ctx) // the caller has stopped waiting
+		j.Err = await.Cause(j.ctx)
 	case j.update != nil:
 		j.Err = g.update(j)
 	default:

@@ -22,7 +22,6 @@ func FileTx(tx *bbolt.Tx) Tx { return Tx{file: tx} }
 
 func (tx Tx) root() Bucket { return Bucket{memory: tx.memory} }
 
-// Bucket returns a top-level bucket, which may not exist.
 func (tx Tx) Bucket(name []byte) Bucket {
 	if tx.file != nil {
 		return Bucket{file: tx.file.Bucket(name)}
@@ -45,7 +44,7 @@ func (tx Tx) DeleteBucket(name []byte) {
 	tx.root().DeleteBucket(name)
 }
 
-// CheckOwner calls store.CheckOwner. tx must be backed by a file.
+// CheckOwner requires a tx that is backed by a file.
 func (tx Tx) CheckOwner(name string, damaged func(error)) error {
 	return store.CheckOwner(tx.file.Bucket(store.MetaBucket), name, damaged)
 }
@@ -75,7 +74,6 @@ type Bucket struct {
 
 func (b Bucket) Exists() bool { return b != Bucket{} }
 
-// Bucket returns a nested bucket, which may not exist.
 func (b Bucket) Bucket(name []byte) Bucket {
 	switch {
 	case b.file != nil:

@@ -21,13 +21,12 @@ type memoryTx struct {
 	contents   *memkv.Map
 	changes    memkv.WriteSet
 	isWritable bool
-	iterations int    // number of iterations in progress on contents
-	scratch    []byte // buffer that flatKey reuses
+	iterations int // number of iterations in progress on contents
+	scratch    []byte
 }
 
 func (tx *memoryTx) begin() Tx { return Tx{memory: &memoryBucket{tx: tx}} }
 
-// writable returns the map to modify. It clones the map if an iteration is in progress.
 func (tx *memoryTx) writable() *memkv.Map {
 	if !tx.isWritable {
 		panic("write in a read-only transaction")

@@ -63,7 +63,7 @@ func (r *Replicated) Update(fn func(Tx) error) error {
 	return fmt.Errorf("%w: %w: %s", store.ErrClosed, store.ErrUncertain, err.Error())
 }
 
-// Space calls wiring.Journal.Space. Only the writing goroutine may call it.
+// Only the writing goroutine may call Space.
 func (r *Replicated) Space(growth int64) (forJobs, forResults int64) { return r.journal.Space(growth) }
 
 func (r *Replicated) Close() { r.committed.Store(nil) }
