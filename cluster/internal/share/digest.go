@@ -47,7 +47,6 @@ func (s *Sharer) HandleDigests(payload []byte) error {
 
 func (s *Sharer) beginComparing() { s.comparing.Do(func() { s.tasks.Start(s.compareRegularly) }) }
 
-// compareRegularly sends and compares digests until the Sharer closes.
 func (s *Sharer) compareRegularly() {
 	next := time.After(rand.N(s.interval))
 	var membersChanged <-chan struct{} // wakes a node that has no peers
@@ -83,14 +82,12 @@ func (s *Sharer) compareRegularly() {
 			// Rounds run regularly anyway, so no event needs to trigger one.
 			membersChanged, activity = nil, nil
 		case !slices.ContainsFunc(s.all(), (*Shared).hasPeers):
-			// There are no peers, so wait until a member or a state changes.
 			next = nil
 			continue
 		case sent < eagerRounds:
 			// All states are quiet, but the peers may not list this node yet.
 			membersChanged, activity = nil, nil
 		default:
-			// All states are quiet, so wait for the long interval or for a state to change.
 			membersChanged = nil
 			pause = time.Until(quietDue)
 		}
@@ -247,7 +244,6 @@ func (sh *Shared) reportTo(peer Peer) {
 	sh.sharer.sendReports(peer.address(), []report{sh.reportFor(peer.Instance)}, wire.Regular)
 }
 
-// nudge immediately sends a report on the state to a few writers.
 func (sh *Shared) nudge() {
 	for _, peer := range sh.SomeWriters(nudges) {
 		sh.reportTo(peer)

@@ -20,7 +20,6 @@ type farewells struct {
 	unsent   map[wire.Instance][]report
 }
 
-// answer is a writer's response to a farewell.
 type answer struct {
 	from    wire.Instance
 	purpose wire.Purpose

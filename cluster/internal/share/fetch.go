@@ -46,8 +46,6 @@ func (sh *Shared) Ask(ctx context.Context, peer Peer) (theirs []byte, same bool,
 	return tell.Lacking, ok && m.digest == tell.Digest, nil
 }
 
-// ask is like fetch, but skips peers with conflicting options and runs one fetch per peer at a time. Its error includes
-// the peer's name.
 func (sh *Shared) ask(peer Peer) (fetched, error) {
 	if err := sh.conflictWith(peer); err != nil {
 		return fetched{}, err
@@ -82,8 +80,7 @@ func (sh *Shared) beginFetch(instance uint64) (end func(), err error) {
 	}, nil
 }
 
-// fetch requests and merges the data that a peer has and this node lacks. It returns the response even if the merge
-// fails.
+// fetch returns the response even if the merge fails.
 func (sh *Shared) fetch(ctx context.Context, peer Peer) (fetched, error) {
 	m, ok := sh.measure() // measure before dialing, so as not to hold a fetch slot meanwhile
 	if !ok {
@@ -138,7 +135,6 @@ func (sh *Shared) sendAsk(c *channel, teller uint64, m measurement) {
 	c.send(sh.name, wire.FrameAsk, ask.Head(), m.summary)
 }
 
-// merge merges b into the state, and records the first error. Later slices are still merged after an error.
 func (a *pendingFetch) merge(b []byte, peer string) {
 	if len(b) > 0 {
 		a.size += len(b)

@@ -50,7 +50,7 @@ func (p *spreader) send(sh *Shared, b *batch) {
 	p.route(b, arc{self, wholeRing})
 }
 
-// takeGatheredLocked removes a state's gathered batch, assigns its sequence numbers, and returns it. p.mu is held.
+// takeGatheredLocked requires p.mu.
 func (p *spreader) takeGatheredLocked(sh *Shared) *batch {
 	g := &sh.gathering
 	b := g.batch

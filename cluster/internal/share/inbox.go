@@ -107,7 +107,6 @@ func (in *inbox) isBehind() bool {
 	return in.arriving > 0 || len(in.waiting) > 0 && time.Since(in.waiting[0].at) >= settleTime
 }
 
-// awaitMerged waits up to lateTime for the queued changes to be merged.
 func (in *inbox) awaitMerged(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, lateTime)
 	defer cancel()

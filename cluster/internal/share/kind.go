@@ -8,7 +8,6 @@ import (
 	"time"
 )
 
-// checkKind logs and returns ErrOtherOptions if the peer's state with this name is of a different kind.
 func (sh *Shared) checkKind(c *channel) error {
 	var err error
 	switch ours := sh.traits.Kind; {
@@ -36,7 +35,6 @@ type conflict struct {
 // expensive, because an earlier release responds with its whole state.
 const conflictTime = time.Minute
 
-// noteConflict replaces peer's recorded conflict with err if err is ErrOtherOptions, and otherwise clears it.
 func (sh *Shared) noteConflict(peer Peer, err error) {
 	peers := sh.peers()
 	sh.mu.Lock()

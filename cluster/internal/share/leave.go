@@ -12,7 +12,6 @@ import (
 	"github.com/parley-mesh/parley/internal/await"
 )
 
-// endWriting waits for writes in progress, and makes later ones fail.
 func (sh *Shared) endWriting() {
 	sh.writers.Close()
 	sh.writers.Wait()

@@ -80,7 +80,6 @@ func (p *progress) advance(numbers wire.Numbers) bool {
 	p.settle()
 	p.insert(numbers)
 	if first := p.beyond[0]; first.From <= p.have {
-		// No gap remains before this range.
 		p.have = max(p.have, first.To)
 		p.beyond = p.beyond[1:]
 	}
