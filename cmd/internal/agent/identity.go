@@ -7,7 +7,6 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
-// HasIdentity reports whether the node has a certificate that proves its name.
 func (a *Agent) HasIdentity() bool { return a.cfg.Cluster.Security != nil }
 
 func serial(id *identity.Identity) string { return id.Certificate().SerialNumber.Text(16) }
@@ -35,5 +34,4 @@ func (a *Agent) identity() *api.Identity {
 	return out
 }
 
-// insecure reports whether other machines can reach this node without authentication.
 func (a *Agent) insecure() bool { return !a.HasIdentity() && checkLoopbackOnly(a.cfg.Cluster) != nil }

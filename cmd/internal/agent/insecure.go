@@ -71,10 +71,9 @@ func checkLoopbackOnly(cfg cluster.Config) error {
 
 const lookupTimeout = 5 * time.Second
 
-// resolver looks up host names. Tests replace it.
+// Tests replace resolver.
 var resolver = net.DefaultResolver
 
-// onlyLoopback reports whether addr resolves only to loopback addresses. addr is HOST, HOST:PORT or :PORT.
 func onlyLoopback(addr string) (bool, error) {
 	host, _, err := net.SplitHostPort(addr)
 	if err != nil {

@@ -13,7 +13,6 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// Keys changes the gossip keys of all nodes, or lists them.
 func (a *Agent) Keys(ctx context.Context, change api.KeyChange) (r api.KeyReport, err error) {
 	if a.parts.Keys == nil {
 		return r, api.NewFault(api.CodeUsage, "", `changing gossip keys at run time requires identities, because the keys are sent between nodes; create identities with "parley ca"`, nil)

@@ -23,7 +23,6 @@ func describeLeaf(r cluster.Reach) *api.Leaf {
 	return leaf
 }
 
-// explainDialBack explains why a seed could not dial this node, and suggests flags that would let it join.
 func explainDialBack(e *cluster.DialBackError) (why, next string) {
 	why = fmt.Sprintf("%s cannot dial this node at %v (%v)", cmp.Or(display.Line(e.Member), "the seed"), e.Addr, e.Cause)
 	asMember := fmt.Sprintf("open or publish TCP port %d (use --advertise HOST:PORT if the public port differs)", e.Addr.Port())

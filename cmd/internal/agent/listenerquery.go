@@ -58,7 +58,7 @@ const (
 	maxRoutes       = 4096
 )
 
-// answerQuery answers a listener query. It reveals only topics that the policy allows the peer to use.
+// answerQuery reveals only topics that the policy allows the peer to use.
 func (a *Agent) answerQuery(ctx context.Context, from string, body []byte) ([]byte, error) {
 	kind, topic, group, ok := parseQuery(body)
 	if !ok || !a.Mail.Allows(ctx, kind, topic) {
@@ -104,8 +104,8 @@ type route struct{ node, kind, topic string }
 
 type routeState struct {
 	instance uint64
-	until    time.Time // when the entry expires
-	listened bool      // the topic had a listener at this or an earlier instance
+	until    time.Time
+	listened bool // the topic had a listener at this or an earlier instance
 
 	missing *hub.NoListenerError // the cached answer if it was "no", else nil
 }
@@ -199,14 +199,11 @@ func (n *Node) retryUntilListening(ctx context.Context, kind string, to api.Send
 	}
 }
 
-// isStopping reports whether a call failed because the receiver is in some phase of its shutdown: rejecting calls
-// while its stored jobs finish, withdrawing its mailbox, or leaving.
+// isStopping reports whether a call failed because the receiver is in some phase of its shutdown.
 func isStopping(err error) bool {
 	return errors.Is(err, unicast.ErrClosing) || errors.Is(err, cluster.ErrNoService) || errors.Is(err, cluster.ErrLeft)
 }
 
-// awaitListener polls until the target is available and no longer reports that the topic lacks a listener. It returns
-// false if ctx is done first.
 func (n *Node) awaitListener(ctx context.Context, kind string, to api.SendOptions) bool {
 	for {
 		select {

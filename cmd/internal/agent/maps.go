@@ -11,7 +11,6 @@ import (
 	"github.com/parley-mesh/parley/status"
 )
 
-// Maps implements server.Backend.
 func (a *Agent) Maps() *mapset.Set { return a.maps }
 
 func (a *Agent) reportedMaps() (all []status.Map) {
@@ -25,7 +24,6 @@ func (a *Agent) reportedMaps() (all []status.Map) {
 	return all
 }
 
-// mapChange compares two sorted lists of maps. It returns nil if they are equal.
 func mapChange(before, after []mapset.Spec) *api.MapChange {
 	if slices.Equal(before, after) {
 		return nil

@@ -21,7 +21,6 @@ const (
 	// holdOverhead is the memory that a hold uses here and in its session, in addition to its key and value.
 	holdOverhead = 1 << 10
 
-	// rewriteInterval is the delay between attempts to update a key after its release failed to write.
 	rewriteInterval = time.Second
 )
 
@@ -93,8 +92,6 @@ func (m *Map) release(key string, h *hold) error {
 	return err
 }
 
-// noteWriteLocked schedules a retry if writing key failed because of a size limit or the policy. Retries stop when
-// the map is closed.
 func (m *Map) noteWriteLocked(key string, err error) {
 	_, isFull := errors.AsType[*codec.LimitError](err)
 	if !isFull && !errors.Is(err, cluster.ErrMayNotWrite) {

@@ -24,7 +24,7 @@ type Map struct {
 	opened time.Time
 	holds  holds
 
-	wasUsed atomic.Bool // see AwaitStart
+	wasUsed atomic.Bool
 
 	inSet  context.Context // cancelled, with a fault as the cause, when the Set removes the map
 	cancel context.CancelCauseFunc
@@ -151,7 +151,6 @@ func (m *Map) whyClosed() error {
 	return api.Stopping("", cluster.ErrClosed)
 }
 
-// explain converts the error of a write to a fault. It returns nil if err is nil.
 func (m *Map) explain(verb, key string, err error) error {
 	const failed = "cannot %s %.80q in the map %s: "
 	name := m.spec.Name

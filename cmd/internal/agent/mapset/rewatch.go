@@ -72,13 +72,11 @@ func (m *Map) hasSettled(grace time.Duration) bool {
 	return state != api.SyncBehind && !missesSeeds
 }
 
-// missesSeeds reports whether a seed other than the node itself has failed to respond, and no other node is alive.
 func (s *Set) missesSeeds() bool {
 	isSilent := func(seed cluster.SeedStatus) bool { return seed.Err != nil && !errors.Is(seed.Err, cluster.ErrSelf) }
 	return slices.ContainsFunc(s.node.Seeds(), isSilent) && s.node.Stats().Alive <= 1
 }
 
-// watchUntil is like Watch, but omits the Ready marker and the error, and also stops when done returns true.
 func (m *Map) watchUntil(ctx context.Context, prefix string, done func() bool) iter.Seq[api.MapEntry] {
 	return func(yield func(api.MapEntry) bool) {
 		if done() {
