@@ -26,7 +26,6 @@ func (d *CommitDelay) Committed(begun time.Time) {
 
 func (d *CommitDelay) HasElapsed() bool { return !time.Now().Before(d.until) }
 
-// Await waits until the delay has elapsed or wake is signaled.
 func (d *CommitDelay) Await(wake <-chan struct{}) {
 	select {
 	case <-wake:
@@ -38,10 +37,9 @@ func (d *CommitDelay) Await(wake <-chan struct{}) {
 // and the goroutine that submitted the operation calls Wait.
 type Completion struct {
 	Err  error
-	Done chan struct{} // closed when Err is set
+	Done chan struct{}
 }
 
-// Finish completes the operation. A non-nil commit error err replaces the operation's own error.
 func (r *Completion) Finish(err error) {
 	r.Err = cmp.Or(err, r.Err)
 	close(r.Done)

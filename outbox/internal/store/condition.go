@@ -19,7 +19,7 @@ import (
 // DisabledError is returned by every transaction of a Store whose file is unusable.
 type DisabledError struct {
 	Reason string
-	Advice string // what the operator should do
+	Advice string
 }
 
 func (e *DisabledError) Error() string { return e.Reason }
@@ -62,7 +62,7 @@ type condition struct {
 
 const damageRemedy = "check the disk and restart the node, which then repairs the file or reports how to replace it"
 
-// watchLocked records the identity and size of the file that db has open. s.mu is write-locked.
+// s.mu is write-locked.
 func (s *Store) watchLocked(db *bbolt.DB) (err error) {
 	if s.temporary {
 		return nil
@@ -162,7 +162,7 @@ func (s *Store) beginLocked(writable bool) (tx *bbolt.Tx, err error) {
 	return tx, nil
 }
 
-// closeDBLocked closes the database. s.mu is write-locked.
+// s.mu is write-locked.
 func (s *Store) closeDBLocked() error {
 	db := s.db
 	s.db = nil

@@ -53,7 +53,6 @@ func Open(dir, name string, sync bool, wrap Wrap) (*Store, error) {
 	return s, nil
 }
 
-// openFile verifies the structure of a file, which bbolt does not check, and opens it.
 func openFile(path string, sync bool) (*bbolt.DB, error) {
 	if err := verifyFile(path); err != nil {
 		return nil, err
@@ -80,7 +79,6 @@ func createFile(path string, sync bool) error {
 	return os.Rename(fresh, path) // the file system does not support hard links
 }
 
-// verifyFile reads and checks a whole file. It returns ErrInUse, a *DamagedError or a system error.
 func verifyFile(path string) error {
 	file, err := os.Open(path)
 	if err != nil {
@@ -130,7 +128,6 @@ func fitsLayout(path [][]byte, value []byte) bool {
 	return bucket == (value == nil) && len(path) <= 2
 }
 
-// openRaw calls bbolt.Open, and releases the file if bbolt panics.
 func openRaw(path string, opts *bbolt.Options, open func(string, int, os.FileMode) (*os.File, error)) (db *bbolt.DB, err error) {
 	guard := &rollbackGuard{DefaultLogger: &bbolt.DefaultLogger{Logger: log.New(io.Discard, "", 0)}}
 	opts.Logger = guard

@@ -11,8 +11,7 @@ var MetaBucket = []byte("meta")
 
 var keyNode = []byte("node")
 
-// CheckOwner verifies that the file belongs to the node called name. If the owner record is missing or damaged, it
-// stores name as the owner. It reports a damaged record by calling damaged.
+// CheckOwner stores name as the file's owner if the owner record is missing or damaged.
 func CheckOwner(meta *bbolt.Bucket, name string, damaged func(error)) error {
 	owner := meta.Get(keyNode)
 	b, err := VerifyChecksum("name of the node", "node", owner, 1)

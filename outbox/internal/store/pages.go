@@ -39,7 +39,7 @@ type pages struct {
 	file     *os.File
 	size     int64
 	pageSize int64
-	root     uint64 // ID of the root page
+	root     uint64
 	high     uint64 // pages with this or a higher ID are not in use
 	txid     uint64
 	seen     []bool // pages that have been read, by ID
@@ -49,12 +49,10 @@ type pages struct {
 	pair func(path [][]byte, k, v []byte, sequence uint64) error
 	// damaged is called for each fault. If it returns nil, the walk skips the damaged part and continues.
 	damaged func(err error) error
-	// orphan, if set, is called by walk for each pair in an unreachable page; see orphans.
+	// orphan, if set, is called by walk for each pair in an unreachable page.
 	orphan func(k, v []byte)
 }
 
-// walk reads a whole file, and then passes the pairs in its unreachable pages to p.orphan. It returns any error from
-// p.pair or p.damaged, a *DamagedError if there is no valid meta page, or a system error.
 func (p *pages) walk(path string) error {
 	file, err := os.Open(path)
 	if err != nil {
@@ -78,8 +76,6 @@ func (p *pages) walkFile(file *os.File) error {
 	return p.page(nil, p.root, nil, nil, 0)
 }
 
-// readAt fills b from offset. A file that ends too early is damaged. Any other error is a system error, which does
-// not imply damage.
 func (p *pages) readAt(b []byte, offset int64) error {
 	_, err := p.file.ReadAt(b, offset)
 	if err == io.EOF {
@@ -149,7 +145,6 @@ func (p *pages) page(path [][]byte, id uint64, low, high []byte, depth int) erro
 	return p.elements(path, id, b, low, high, depth)
 }
 
-// read returns the contents of a page. A page that has already been read counts as damage.
 func (p *pages) read(id uint64) ([]byte, error) {
 	if id < 2 || id >= p.high {
 		return nil, brokenStructure("there is no page %d", id)
@@ -282,7 +277,7 @@ type element struct {
 	value []byte // non-nil in a leaf
 	start int    // offset of the key in its page
 	flags uint32
-	page  uint64 // the child page of a branch element
+	page  uint64
 }
 
 func parseElement(b []byte, at int, branch bool) (element, error) {

@@ -49,7 +49,6 @@ func HasDamagedCopy(path string) bool {
 	return len(kept) > 0
 }
 
-// keep preserves a file under a second name, using a hard link or else a copy.
 func keep(path, kept string) error {
 	if os.Link(path, kept) == nil {
 		return nil
