@@ -24,7 +24,6 @@ func (n *Node) Members(ctx context.Context) ([]api.Member, error) {
 	return n.knownMembers(), nil
 }
 
-// knownMembers is like Members, but does not refresh stale services.
 func (n *Node) knownMembers() []api.Member {
 	all := n.Cluster.Members()
 	members := make([]api.Member, len(all))
@@ -58,7 +57,6 @@ func (n *Node) fetchServices(ctx context.Context, target string) {
 	_ = n.Cluster.FetchServices(ctx, target, "")
 }
 
-// Ping measures a round trip over the overlay.
 func (n *Node) Ping(ctx context.Context, to api.SendOptions) (pong api.Pong, err error) {
 	if err := n.await(ctx, "ping", to, unicast.ServiceRep); err != nil {
 		return pong, err
@@ -74,7 +72,6 @@ func (n *Node) Ping(ctx context.Context, to api.SendOptions) (pong api.Pong, err
 	return pong, nil
 }
 
-// await checks the target's options, and waits for the node or a member of the group if to.Wait is set.
 func (n *Node) await(ctx context.Context, op string, to api.SendOptions, service string) error {
 	if err := to.CheckOptions(op); err != nil {
 		return err

@@ -13,8 +13,7 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// Node adapts the library to api.Sender, and converts the library's errors into *api.Fault values. Both [Agent] and
-// [Temporary] embed it.
+// Node adapts the library to api.Sender, and converts the library's errors into *api.Fault values.
 type Node struct {
 	Cluster *cluster.Node
 	Mail    *unicast.Messenger
@@ -28,7 +27,6 @@ type Node struct {
 
 var _ api.Sender = (*Node)(nil)
 
-// NodeConfig describes a node that only sends.
 type NodeConfig struct {
 	Cluster  cluster.Config
 	Insecure bool // allow connections from other machines without an identity

@@ -12,7 +12,6 @@ func (c *Temporary) Directory() *ObserverDirectory { return &ObserverDirectory{c
 
 type ObserverDirectory struct{ *cluster.Node }
 
-// Advertise always fails, with advice to start an agent.
 func (*ObserverDirectory) Advertise(service, _ string) error {
 	return api.NewFault(api.CodeUsage, "", "offering "+display.Word(service)+" failed: --join creates a temporary node, which other nodes do not see; "+
 		`offering a name requires a running agent, so start one with "parley agent --join ADDRESS"`, nil)

@@ -12,7 +12,6 @@ import (
 	"github.com/parley-mesh/parley/outbox"
 )
 
-// Job performs the action or wait that call specifies, and returns the job's resulting state.
 func (d diskOutbox) Job(ctx context.Context, call api.JobCall) (api.Job, error) {
 	id, err := parseJobID(call.ID)
 	if err != nil {

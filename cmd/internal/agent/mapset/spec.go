@@ -72,7 +72,7 @@ func (s Spec) String() string {
 	return s.Name
 }
 
-// age formats MaxAge compactly, as 24h instead of 24h0m0s. It returns "" for 0.
+// age formats MaxAge compactly, as 24h instead of 24h0m0s.
 func (s Spec) age() string {
 	switch {
 	case s.MaxAge == 0:

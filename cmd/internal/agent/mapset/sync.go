@@ -51,8 +51,6 @@ func (m *Map) AwaitStart(ctx context.Context, held time.Duration) (api.MapState,
 	return m.reported(state), err
 }
 
-// stateAfter waits until the replica is no longer behind or ctx is done. It returns an error for a conflict or a
-// closed map.
 func (m *Map) stateAfter(ctx context.Context) (api.MapState, error) {
 	err := m.shared.Synced(ctx)
 	switch {
