@@ -137,8 +137,6 @@ func (o *Outbox) Wait(ctx context.Context, id ID) (Job, error) {
 	}
 }
 
-// awaitChange reads a job and, unless Wait can return that state, blocks until it may have changed. again is true if
-// the caller should read the job again.
 func (o *Outbox) awaitChange(ctx context.Context, id ID) (j Job, again bool, err error) {
 	w := o.watch(id)
 	defer o.unwatch(id, w)
@@ -187,7 +185,6 @@ func (o *Outbox) unwatch(id ID, w *watchers) {
 	}
 }
 
-// wakeWatchersLocked wakes the Wait calls for the jobs that c has finished. If c found damage, it wakes all of them.
 // o.mu is held.
 func (c *change) wakeWatchersLocked() {
 	ended := slices.Values(c.ended)

@@ -50,7 +50,6 @@ const (
 	inDeadLetters
 )
 
-// A located is a message that was found by its job ID.
 type located struct {
 	location location
 	stored
@@ -110,7 +109,6 @@ func messagesBySeq(tx kv.Tx, from ID) []iter.Seq2[ID, ID] {
 	return append(deadLettersBySeq(tx, from), waiting)
 }
 
-// deadLettersBySeq is like messagesBySeq, but omits the queued messages.
 func deadLettersBySeq(tx kv.Tx, from ID) []iter.Seq2[ID, ID] {
 	moved := func(yield func(seqID, jobID ID) bool) {
 		for k, v := range storedDeadLetters(tx, idKey(from)) {

@@ -43,7 +43,7 @@ type Entry struct {
 	MaxAttempts int       // Options.Attempts
 	WantsResult bool      // Options.Result
 
-	origin string // see outboxAPI.Origin
+	origin string
 }
 
 func (o *Outbox) entryOf(tx kv.Tx, m *located) Entry {
@@ -246,7 +246,6 @@ func (o *Outbox) deadLetterPage(node string, cursor ID) (page []Entry, next ID, 
 	return page, next, nil
 }
 
-// successor returns the smallest ID that sorts after id.
 func (id ID) successor() ID {
 	if id.Seq == math.MaxUint64 {
 		return ID{Node: id.Node + "\x01"}
@@ -257,8 +256,7 @@ func (id ID) successor() ID {
 // listed pairs the ID under which a message is stored with its job ID.
 type listed struct{ key, jobID ID }
 
-// firstListed merges sorted iterators of keys and job IDs, and returns the first listChunk entries. If node is not
-// empty, it stops at the end of that receiver's entries.
+// firstListed merges sorted iterators of keys and job IDs, and returns the first listChunk entries.
 func firstListed(node string, parts []iter.Seq2[ID, ID]) (all []listed) {
 	for _, part := range parts {
 		end := len(all) + listChunk

@@ -33,7 +33,6 @@ type jobResult struct {
 
 func (e *jobResult) retriedAs() uint64 { return e.detail }
 
-// firstUnused returns the start of the range of unissued sequence numbers that a result with fateUnused represents.
 func (e *jobResult) firstUnused() uint64 { return e.detail }
 
 func (e *jobResult) dropReason() Reason { return Reason(e.detail) }
@@ -116,7 +115,6 @@ func outputsCost(outputs ...codec.OutboxOutput) (size int64) {
 
 const whyNoOutput = "the receiver sent no result: its release does not support results, it had no space to store this one, or this outbox was restored from a backup"
 
-// delivered removes a handled message from its queue, and stores its result if necessary. output may be nil.
 func (c *change) delivered(s stored, failures uint32, output *codec.OutboxOutput) {
 	c.dequeue(s)
 	c.unindexJob(s.ID, s.value)
@@ -138,8 +136,6 @@ func (c *change) delivered(s stored, failures uint32, output *codec.OutboxOutput
 	c.storeResult(id, e)
 }
 
-// dropped records that a dead letter was evicted by newer ones. If the message has a separate job ID, its error is kept
-// in a jobResult.
 func (c *change) dropped(seqID ID, e *Entry) {
 	if e.ID == seqID {
 		c.loseTrace(seqID)
@@ -170,7 +166,6 @@ func (c *change) storeResult(id ID, e jobResult) {
 	c.ended = append(c.ended, id)
 }
 
-// evictResults deletes job results until size more bytes fit within Config.MaxResultBytes.
 func (c *change) evictResults(size int64) {
 	for c.resultsSize+size > c.o.cfg.MaxResultBytes {
 		oldest, _ := c.nextToEvict(resultShare, c.tx.Bucket(bucketResultTimes), func(k, _ []byte) []byte { return nodeOfKey(keyOfTimeKey(k)) })
@@ -201,8 +196,7 @@ func (c *change) deleteResult(key []byte) {
 	}
 }
 
-// forgetOldResults deletes the job results that are older than Config.KeepResults. It stops at an error, which has
-// been logged, and leaves the rest to the next call.
+// forgetOldResults stops at an error, which has been logged, and leaves the remaining results to the next call.
 func (o *Outbox) forgetOldResults() {
 	now := o.clock.now()
 	for {
@@ -256,7 +250,6 @@ func (c *change) loadResults() {
 // is inferred to have been delivered. The inference is valid from state.tracedFrom onward, which advances whenever a
 // message or result is discarded without a record.
 
-// inferJob returns the Job for an ID that has neither a message nor a job result.
 func inferJob(tx kv.Tx, id ID) (Job, error) {
 	st, _ := decodeState(id.Node, tx.Bucket(bucketReceivers).Get([]byte(id.Node)))
 	if st.tracedFrom == 0 || id.Seq < st.tracedFrom || id.Seq >= st.next || isUnused(tx, id) {
@@ -281,7 +274,6 @@ func (c *change) traceSeq(queue kv.Bucket, seqID ID, isID bool) {
 	}
 }
 
-// isUnused reports whether seqID is in a range of numbers that were never issued as IDs; see traceSeq.
 func isUnused(tx kv.Tx, seqID ID) bool {
 	if queue := queueOf(tx, seqID.Node); queue.Sequence() != 0 && seqID.Seq >= queue.Sequence() {
 		return true

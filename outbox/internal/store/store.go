@@ -172,12 +172,10 @@ func (s *Store) WhileIdle(fn func()) {
 	fn()
 }
 
-// SetCommit replaces (*bbolt.Tx).Commit, so that a test can make commits fail.
 func (s *Store) SetCommit(commit func(*bbolt.Tx) error) {
 	s.WhileIdle(func() { s.commit = commit })
 }
 
-// error converts err, which may be nil, into the error that the Store reports. It also records damage for Condition.
 func (s *Store) error(err error) error {
 	if err == nil {
 		return nil

@@ -55,7 +55,6 @@ func Pairs(b *bbolt.Bucket, first []byte) iter.Seq2[[]byte, []byte] {
 	}
 }
 
-// Lookup is like b.Get, but b may be nil.
 func Lookup(b *bbolt.Bucket, key []byte) []byte {
 	if b == nil {
 		return nil

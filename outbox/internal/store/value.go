@@ -16,7 +16,6 @@ const (
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// Checksum returns the CRC-32C of key and content.
 func Checksum(key string, content []byte) uint32 {
 	return crc32.Update(crc32.Checksum([]byte(key), castagnoli), castagnoli, content)
 }
@@ -34,7 +33,6 @@ func VerifyChecksum(what, key string, value []byte, minSize int) ([]byte, error)
 	return VerifyVersion(FormatVersion, what, key, value, minSize)
 }
 
-// VerifyVersion is like VerifyChecksum, but expects the given format version.
 func VerifyVersion(version byte, what, key string, value []byte, minSize int) ([]byte, error) {
 	switch {
 	case len(value) < HeaderSize+minSize:
@@ -47,7 +45,6 @@ func VerifyVersion(version byte, what, key string, value []byte, minSize int) ([
 	return value[HeaderSize:], nil
 }
 
-// Append64 appends numbers in big-endian order.
 func Append64(b []byte, numbers ...uint64) []byte {
 	b = slices.Grow(b, 8*len(numbers))
 	for _, n := range numbers {
@@ -56,7 +53,6 @@ func Append64(b []byte, numbers ...uint64) []byte {
 	return b
 }
 
-// BitIf returns bit if set is true, and otherwise 0.
 func BitIf(set bool, bit byte) byte {
 	if set {
 		return bit
