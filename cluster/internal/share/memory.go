@@ -34,8 +34,7 @@ func moveAccount(from *budget.Account, to budget.Account) {
 	*from = to
 }
 
-// reserveAnswer reserves memory for a response, and reports whether it succeeded. The channel holds the memory until
-// it closes.
+// reserveAnswer reserves memory for a response. The channel holds the memory until it closes.
 func (c *channel) reserveAnswer(size int) bool {
 	s := c.sharer
 	s.mu.Lock()

@@ -44,7 +44,6 @@ func (s *search) askNonSharers() {
 	}
 }
 
-// silentNonSharer returns a non-sharer that has not responded, unless silentNonSharerTime has passed.
 func (s *search) silentNonSharer() (Peer, bool) {
 	if time.Since(s.lastViable) >= silentNonSharerTime {
 		return Peer{}, false

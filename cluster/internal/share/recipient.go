@@ -38,7 +38,7 @@ type search struct {
 	state     *Shared
 	writers   ring // the peers at the time the farewell was built
 	farewell  report
-	lastMatch uint64 // see Shared.lastMatchOf
+	lastMatch uint64
 	answers   chan answer
 	results   chan offerResult
 
@@ -153,7 +153,6 @@ func (s *search) candidateOf(peer Peer) *candidate {
 	return c
 }
 
-// updateCandidates adds new writers, and gives up on those that have left or closed the state.
 func (s *search) updateCandidates() {
 	cluster, peers := s.state.sharer.cluster, s.state.peers()
 	for _, peer := range peers.writers() {
@@ -206,7 +205,6 @@ func (c *candidate) noteFailure(err error) {
 	}
 }
 
-// isViable reports whether a candidate may still become the recipient.
 func (c *candidate) isViable() bool {
 	if c.status == declined {
 		return false
@@ -219,7 +217,6 @@ func (s *search) offerToNext(ctx context.Context) {
 	c, running := s.nextOf(func(c *candidate) bool { return c.status != silent })
 	isDue := running == 0 || time.Since(s.lastOffer) >= offerTime
 	if c == nil {
-		// No writer that has responded is available for an offer.
 		c, running = s.nextOf(func(c *candidate) bool { return c.status == silent })
 		isDue = min(time.Since(s.begun), time.Since(s.lastOffer)) >= offerTime
 	}
@@ -242,8 +239,6 @@ func sendWithin[T any](ctx context.Context, to chan<- T, value T) {
 	}
 }
 
-// nextOf returns the matching candidate that should get the next offer, or nil, and the number of matching candidates
-// with a running offer.
 func (s *search) nextOf(matches func(*candidate) bool) (next *candidate, running int) {
 	for _, c := range s.candidates {
 		if !matches(c) || !c.isViable() {
@@ -294,8 +289,7 @@ func (s *search) doOriginsStay() bool {
 	})
 }
 
-// outcome returns the result of a search in which no writer confirmed the whole state. An error names the most
-// promising writer.
+// outcome returns the result of a search in which no writer confirmed the whole state.
 func (s *search) outcome(ctx context.Context) error {
 	s.updateCandidates()
 	var best *candidate

@@ -43,7 +43,6 @@ func (sh *Shared) suggest(from wire.Instance, holds func() bool) {
 	sh.hints <- repairHint{peer, holds}
 }
 
-// syncLoop performs the initial sync, and then repairs the state until it is closed.
 func (sh *Shared) syncLoop() {
 	sh.catchUp()
 	if m, ok := sh.measure(); ok && m.digest != 0 && !IsReserved(sh.name) {
@@ -90,7 +89,6 @@ func (sh *Shared) repair(r repairHint) time.Duration {
 	s := sh.sharer
 	before, ok := sh.measure()
 	if !ok || !r.isValid() {
-		// The state is closed, or the change was only delayed and has now arrived.
 		return 0
 	}
 	tell, err := sh.ask(r.peer)

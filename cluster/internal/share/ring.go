@@ -106,7 +106,6 @@ func (r ring) writers() []Peer {
 	return slices.Concat(members, leaves, powerSaving)
 }
 
-// anyWriter returns a random writer. It prefers members to leaves, and picks a power-saving leaf only as a last resort.
 func (r ring) anyWriter() (Peer, bool) {
 	for range min(len(r), 4) {
 		if p := r[rand.N(len(r))]; p.Writes && !p.Leaf {
