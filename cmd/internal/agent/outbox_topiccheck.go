@@ -28,7 +28,7 @@ const (
 
 type groupTopic struct{ group, topic string }
 
-// topicChecks runs and caches topic checks. It is ready to use once query is set.
+// topicChecks is ready to use once query is set.
 type topicChecks struct {
 	query func(groupTopic) *hub.NoListenerError
 
@@ -107,7 +107,6 @@ func (c *topicCheck) result(ctx context.Context) *hub.NoListenerError {
 	}
 }
 
-// queryGroup returns an error if every member of a group reports that the topic has no listener.
 func (a *Agent) queryGroup(key groupTopic) (missing *hub.NoListenerError) {
 	ctx, cancel := context.WithTimeout(a.ctx, topicCheckTimeout)
 	defer cancel()

@@ -15,7 +15,6 @@ import (
 // so they are recognized by phrases in the text. Those phrases are therefore part of the wire format, and package
 // wiretext defines them.
 
-// peerCouldNotStart reports whether a "no listener" rejection means that the listener's command could not start.
 func peerCouldNotStart(err error) bool {
 	text := causeOf(err).Error()
 	return strings.Contains(text, wiretext.CommandNotStarted) || strings.Contains(text, wiretext.HandlerCannotRun)
@@ -34,7 +33,6 @@ func peerNamesTopic(text string) bool {
 // list agree.
 func peerCountsOtherMembers(text string) bool { return strings.Contains(text, wiretext.OtherNodes) }
 
-// peerRejectsBroadcasts reports whether a "no listener" rejection means that the node has not called broadcast.Open.
 func peerRejectsBroadcasts(err error) bool {
 	return strings.Contains(err.Error(), wiretext.NoBroadcasts)
 }
@@ -43,7 +41,6 @@ func peerReportsRevoked(s cluster.Stats) bool {
 	return strings.Contains(s.Refusal.Reason, wiretext.Revoked)
 }
 
-// peerDroppedOutput reports whether a handler has failed only because the output of its command was too large.
 func peerDroppedOutput(remote *unicast.RemoteError) bool {
 	return remote.ExitCode == 0 && strings.Contains(remote.Text, wiretext.OnlyOutputFailed)
 }

@@ -42,7 +42,6 @@ func (a *Agent) Pipe(ctx context.Context, to api.SendOptions, within time.Durati
 	return a.pipeError(ctx, to, copyBothWays(ctx, s, in, out))
 }
 
-// openStream opens a stream. With to.Wait, it retries while the receiver has no waiting pipe or is shutting down.
 func (a *Agent) openStream(ctx context.Context, to api.SendOptions) (*unicast.Stream, error) {
 	for {
 		to, err := a.resolveOwner(ctx, to)
@@ -62,7 +61,6 @@ func (a *Agent) openStream(ctx context.Context, to api.SendOptions) (*unicast.St
 	}
 }
 
-// awaitPipe accepts the next stream on the topic.
 func (a *Agent) awaitPipe(ctx context.Context, to api.SendOptions, in io.ReadCloser, out io.Writer, begun func(node string)) error {
 	accepted := make(chan *unicast.Stream)
 	result := make(chan error, 1)
@@ -118,7 +116,6 @@ func (a *Agent) pipeError(ctx context.Context, to api.SendOptions, err error) er
 	return pipeFault(ctx, senderOf(a.Cluster), to, err)
 }
 
-// copyBothWays connects s to in and out. It returns when both directions are closed or either fails.
 func copyBothWays(ctx context.Context, s *unicast.Stream, in io.ReadCloser, out io.Writer) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)

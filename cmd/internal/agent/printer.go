@@ -33,7 +33,7 @@ func newPrinter(write func(api.Message) error, log *slog.Logger) *printer {
 
 func (p *printer) run() {
 	defer close(p.done)
-	var lastLogged time.Time // errors are logged at most once a minute
+	var lastLogged time.Time
 	for {
 		select {
 		case l := <-p.lines:
@@ -69,7 +69,7 @@ func (p *printer) print(ctx context.Context, m api.Message) error {
 	}
 }
 
-// close stops the printer. It waits up to a second for a blocked write, and then abandons that goroutine.
+// close abandons a write that is still blocked after a second.
 func (p *printer) close() {
 	close(p.quit)
 	select {

@@ -65,8 +65,6 @@ func (n *Node) receiptOf(ctx context.Context, to api.SendOptions, r pubsub.Recei
 	return p, nil
 }
 
-// droppedWhileStopping returns the fault for a publish without Acked that was dropped because the agent is shutting
-// down.
 func droppedWhileStopping(p api.Published, err error) *api.Fault {
 	reachedNone := len(p.Failed) == p.Nodes+p.Groups
 	for _, failure := range p.Failed {

@@ -172,7 +172,6 @@ func (a *Agent) applyFallibleLocked(s Settings) error {
 	return err
 }
 
-// applyTagsAndPortsLocked applies both settings, or neither.
 func (a *Agent) applyTagsAndPortsLocked(s Settings) error {
 	if s.Tags == nil {
 		return a.tunnels.Apply(s.Ports)

@@ -74,7 +74,6 @@ func (n *Node) Revocations(ctx context.Context, p api.Publication) (r api.Public
 
 const whyAway = "it is down or unreachable, and fetches the list when it returns"
 
-// failedBeforeJoin asks the oldest members for the nodes that failed before this node joined.
 func (n *Node) failedBeforeJoin(ctx context.Context) (names []string) {
 	members := slices.DeleteFunc(n.Cluster.Members(), func(m cluster.Member) bool { return m.Status != cluster.Alive || m.Observer })
 	slices.SortFunc(members, func(a, b cluster.Member) int { return cmp.Compare(a.Epoch, b.Epoch) })
