@@ -12,7 +12,6 @@ import (
 	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
-// An answer is a receiver's reply, together with details of the batch that it responds to.
 type answer struct {
 	codec.OutboxReply
 	stream codec.OutboxStream
@@ -26,10 +25,8 @@ func (a *answer) isComplete() bool { return a.Verdict == codec.OutboxTaken && a.
 // as a count above the attempt limit.
 const attemptsNever = 1 << 31
 
-// errInvalidReply means that a receiver's reply is inconsistent with the batch.
 var errInvalidReply = errors.New("the receiver's response is invalid")
 
-// applyReply records the outcomes that a receiver has reported.
 func (c *change) applyReply(q *queue, a *answer) error {
 	o, st, reply := c.o, c.state(q.node), &a.OutboxReply
 	switch {
@@ -70,7 +67,6 @@ func (c *change) applyReply(q *queue, a *answer) error {
 	return nil
 }
 
-// dequeueUpTo removes the messages that the receiver has handled or skipped.
 func (c *change) dequeueUpTo(node string, st *state, reply *codec.OutboxReply) {
 	var all []stored
 	for s := range records(c.tx, node, store.SeqKey(st.acked+1)) {

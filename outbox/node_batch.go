@@ -16,11 +16,11 @@ import (
 type batch struct {
 	body    []byte // charged to Outbox.memory; nil if the next record is missing or damaged
 	stream  codec.OutboxStream
-	at      codec.Endpoint // the receiver's endpoint
-	probe   bool           // the first batch for this endpoint; limited to firstBytes, even if no item fits
-	last    uint64         // sequence number of the last item
-	headers bool           // at least one message has headers
-	results bool           // at least one message requests a result
+	at      codec.Endpoint
+	probe   bool   // the first batch for this endpoint; limited to firstBytes, even if no item fits
+	last    uint64 // sequence number of the last item
+	headers bool   // at least one message has headers
+	results bool   // at least one message requests a result
 	ends    []messageEnd
 
 	sent           time.Time
@@ -204,7 +204,6 @@ func (b *builder) add(tx kv.Tx, s stored, now instant, configuredAttempts int64)
 	return true
 }
 
-// withJobID adds the job ID to an item, unless that would make it too large to be delivered.
 func withJobID(plain codec.OutboxItem, id ID, limit int64) codec.OutboxItem {
 	it := plain
 	friend.Of(&it).Number = id.Seq
@@ -214,7 +213,6 @@ func withJobID(plain codec.OutboxItem, id ID, limit int64) codec.OutboxItem {
 	return it
 }
 
-// skip adds an item that tells the receiver not to handle the next n messages.
 func (b *builder) skip(n uint64, reason codec.SkipReason) {
 	b.next += n
 	if last := len(b.wire.Items) - 1; last >= 0 && b.wire.Items[last].Reason == reason {

@@ -44,7 +44,6 @@ func (o *Outbox) timeFor(node string, d time.Duration) time.Duration {
 	return d + roundTrips*o.mail.RoundTrip(node)
 }
 
-// maxReply returns the size of the largest reply that this node accepts, rounded down to a multiple of 1 KiB.
 func (o *Outbox) maxReply() int {
 	const kib = 1 << 10
 	if o.sizeLimit != nil {
@@ -73,7 +72,6 @@ func (*plainCarrier) HasRoom() bool   { return false }
 func (*plainCarrier) BatchSize() int  { return batchBytes }
 func (*plainCarrier) Close()          {}
 
-// Send waits for the reply, and stores it for Receive.
 func (c *plainCarrier) Send(ctx context.Context, body []byte) error {
 	const maxDoublings = 7 // about an hour
 	limit := delivery.AttemptTimeout << c.q.timeouts
@@ -104,7 +102,6 @@ type batchMemory struct {
 	freed   await.Notifier
 }
 
-// open charges the batches to the Messenger's memory budget, or to a fixed limit if mail is nil.
 func (m *batchMemory) open(mail *unicast.Messenger) {
 	if mail != nil {
 		m.account = mail.Budget().Shared(0)
@@ -113,8 +110,8 @@ func (m *batchMemory) open(mail *unicast.Messenger) {
 	}
 }
 
-// take reserves memory for a batch, and reports whether it succeeded. A small batch always succeeds, so that large
-// batches to slow receivers do not block probes or short messages.
+// take always succeeds for a small batch, so that large batches to slow receivers do not block probes or short
+// messages.
 func (m *batchMemory) take(bytes int) bool {
 	if bytes > firstBytes {
 		return m.account.Take(bytes)

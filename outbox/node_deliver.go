@@ -12,8 +12,6 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// deliver sends the messages of q in order, and backs off after failed attempts. It returns when there is nothing
-// left to deliver.
 func (o *Outbox) deliver(q *queue) {
 	noReply, notNow := noReplyBackoff, notNowBackoff
 	var stalled stall
@@ -125,7 +123,6 @@ func (o *Outbox) offer(q *queue) error {
 	})
 }
 
-// running identifies the message of a queue that the receiver is currently handling.
 type running struct {
 	seq   uint64    // 0 if no handler is known to be running
 	since time.Time // zero while the handler waits for a slot

@@ -50,9 +50,9 @@ type flight struct {
 	streamed bool
 
 	batches  []*batch // in flight, oldest first
-	bytes    int      // total size of batches
-	latest   *batch   // the most recently sent batch
-	answered int      // total size of the batches that have been answered
+	bytes    int
+	latest   *batch
+	answered int // total size of the batches that have been answered
 
 	// recording is the commit in progress, and unrecorded is the next reply to commit. Replies are cumulative, so
 	// only the latest one is kept.
@@ -161,7 +161,6 @@ func (f *flight) window() int {
 	return min(cmp.Or(f.q.budget, maxFlightBytes), maxFlightBytes-f.q.withheld)
 }
 
-// run sends first and any further batches. It returns when all have been answered, or at the first incomplete reply.
 func (f *flight) run(first *batch) (last answer, err error) {
 	if err := f.send(first); err != nil {
 		return last, err
@@ -207,7 +206,6 @@ func (f *flight) run(first *batch) (last answer, err error) {
 	return last, nil
 }
 
-// sendAhead pipelines one more batch, if there are messages and the window allows it.
 func (f *flight) sendAhead() (sent bool, err error) {
 	// Send nothing after a batch that requests results, because each reply repeats all the results that its batch does
 	// not acknowledge.
@@ -254,7 +252,6 @@ func (f *flight) noteFailure(b *batch, err error) error {
 	return err
 }
 
-// receive reads the reply to the oldest batch, and updates the flow control budget.
 func (f *flight) receive() (a answer, err error) {
 	q, b := f.q, f.batches[0]
 	reply, err := q.carrier.Receive()
@@ -288,7 +285,7 @@ func (f *flight) receive() (a answer, err error) {
 	return a, nil
 }
 
-// roundTrip returns the round-trip time to the receiver. The value is cached, because reading it takes system calls.
+// roundTrip caches the round-trip time, because reading it takes system calls.
 func (f *flight) roundTrip() time.Duration {
 	q := f.q
 	if f.mail != nil && time.Since(q.roundTripRead) > 100*time.Millisecond {
@@ -312,7 +309,6 @@ func (f *flight) abandon(err error) {
 	f.memory.give(f.bytes)
 }
 
-// startRecording starts committing the latest reply, unless a commit is already in progress.
 func (f *flight) startRecording() error {
 	a := f.unrecorded
 	if a == nil || f.recording != nil {

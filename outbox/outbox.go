@@ -90,7 +90,7 @@ type Outbox struct {
 	wake        chan struct{} // buffered; signaled when ops are queued or closed is set
 	swept       chan struct{} // buffered; signaled when totals.expiry changes or hasTimedEntries becomes true
 	rescheduled chan struct{} // buffered; signaled when totals.due changes
-	jobReads    chan struct{} // a semaphore; see maxJobReads
+	jobReads    chan struct{}
 
 	// These fields are used only by the committing goroutine.
 	reclaimRounds int
@@ -118,7 +118,6 @@ type Outbox struct {
 	outboxFriend
 }
 
-// These are the buckets of the file.
 var (
 	bucketReceivers   = []byte("receivers")        // node → state
 	bucketQueues      = []byte(store.QueuesBucket) // node → bucket of store.SeqKey → record
