@@ -43,8 +43,6 @@ func (a *Agent) whyRevoked() string {
 	return fmt.Sprintf("%s reports that this node is revoked, and %s; %s", display.Word(s.Refusal.Node), evidence, remedy)
 }
 
-// watchRevoked logs and notifies systemd when the node becomes or ceases to be considered revoked. It runs until the
-// agent shuts down.
 func (a *Agent) watchRevoked() {
 	wasRevoked := false
 	var warned time.Time
@@ -71,9 +69,7 @@ func (a *Agent) watchRevoked() {
 	}
 }
 
-// awaitRevokedCheck waits until the next check is due: changed is closed, and revokedInterval has passed since checked.
-// A rejection by a peer also closes changed. The first check does not wait. The result is false if the agent is
-// shutting down.
+// awaitRevokedCheck returns false if the agent is shutting down. A rejection by a peer also closes changed.
 func (a *Agent) awaitRevokedCheck(changed <-chan struct{}, checked time.Time) bool {
 	if !checked.IsZero() {
 		select {

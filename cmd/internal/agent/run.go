@@ -195,8 +195,7 @@ func (a *Agent) shutDownNode(ctx context.Context, grace time.Duration) error {
 
 type joinedError interface{ Unwrap() []error }
 
-// describeUnfinished formats the joined errors of a shutdown. It describes the mailbox's timeout in terms of --grace
-// instead of a context deadline.
+// describeUnfinished describes the mailbox's timeout in terms of --grace instead of a context deadline.
 func describeUnfinished(err error) string {
 	unfinished, ok := errors.AsType[*wiring.UnfinishedError](err)
 	if !ok || unfinished.Cause != context.DeadlineExceeded {
@@ -225,7 +224,6 @@ func (a *Agent) awaitReaders(ctx context.Context, grace time.Duration) error {
 		display.Count(n, "subscriber"), display.Duration(grace), messages)
 }
 
-// lostAtListeners returns an error if the shutdown dropped acknowledged messages for lack of a listener.
 func (a *Agent) lostAtListeners() error {
 	n := a.hub.Lost()
 	if n == 0 {

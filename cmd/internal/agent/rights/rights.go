@@ -40,12 +40,10 @@ var (
 // Scoped returns the rights to do what any of the scopes allows, and nothing else.
 func Scoped(scopes ...Scope) Rights { return Rights{scopes: scopes} }
 
-// IsOwner reports whether r may administer the agent.
 func (r Rights) IsOwner() bool { return r.level == owner }
 
 func (r Rights) IsScoped() bool { return r.level == restricted }
 
-// CheckOwner requires the rights of [Owner]. what describes the call in the error.
 func (r Rights) CheckOwner(what string) error {
 	if r.IsOwner() {
 		return nil
@@ -73,7 +71,6 @@ func (r Rights) Check(kind, name string) error {
 	return forbidden("this token or ticket does not have the scope %.300q; ask its issuer for one that does", kind+" "+name)
 }
 
-// CheckMembers requires the right to see the nodes of the cluster.
 func (r Rights) CheckMembers() error { return r.Check(kindMembers, all) }
 
 // CheckQuery requires the rights to send a request to many nodes. The results list the nodes, so the right to send
@@ -114,7 +111,6 @@ func (r Rights) checkAttachment(kind string, o api.ListenOptions) error {
 	return nil
 }
 
-// CheckCovers requires r to allow everything that other allows.
 func (r Rights) CheckCovers(other Rights) error {
 	if r.level < other.level {
 		return forbidden("this token cannot grant more than it has")

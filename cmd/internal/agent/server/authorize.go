@@ -5,7 +5,7 @@ import "github.com/parley-mesh/parley/internal/control/api"
 // An authorizer checks the caller's rights for a route, after the parameters are parsed.
 type authorizer func(*apiCall) error
 
-// authorize calls the route's authorizer. A route without one is restricted to the agent's owner.
+// A route without an authorizer is restricted to the agent's owner.
 func (c *apiCall) authorize() error {
 	check := c.route.needs
 	if check == nil {
@@ -39,7 +39,6 @@ func maySubscribe(c *apiCall) error { return c.rights.CheckSubscription(c.listen
 
 func maySeeMembers(c *apiCall) error { return c.rights.CheckMembers() }
 
-// hiddenText replaces a text that only the agent's owner may read.
 const hiddenText = "(shown to the agent's user and root)"
 
 // restrictedInfo returns info without command lines and the errors that may quote them, since those may hold passwords.

@@ -33,14 +33,11 @@ type Backend interface {
 	SharedOutbox() string
 	// LinkIsFull reports whether data for node is queued behind a link that is working but saturated.
 	LinkIsFull(node string) bool
-	// Charter serves one step of a CA command.
 	Charter(ctx context.Context, call admin.CharterCall) (admin.CharterAnswer, error)
-	// Examine asks the nodes for their reports and diagnoses them.
 	Examine(ctx context.Context, q doctor.Query) (doctor.View, error)
 	Backlog(ctx context.Context, group string) (backlog.Summary, error)
 	RoundTrip(ctx context.Context, between api.Pair) (status.Link, error)
 	Subscriptions(ctx context.Context, topic string) ([]api.Subscription, error)
-	// Nearby searches for likely intended receivers of a message that found none.
 	Nearby(ctx context.Context, miss api.Miss) (api.Nearby, error)
 	// Job returns the state of a stored message. A wait fails as soon as the agent begins to shut down.
 	Job(ctx context.Context, call api.JobCall) (api.Job, error)
@@ -48,7 +45,6 @@ type Backend interface {
 	OutboxCounts(ctx context.Context) ([]api.OutboxCount, error)
 	// OutboxContents returns what the agent's outboxes hold. It also works after Leave.
 	OutboxContents() api.OutboxContents
-	// Drain refuses new jobs, delivers the stored ones within timeout, and then leaves.
 	Drain(ctx context.Context, timeout time.Duration) iter.Seq2[api.DrainProgress, error]
 
 	// IdentityFeed yields the state that other processes need to use the agent's identity, and then each change.

@@ -82,7 +82,7 @@ func (c *apiCall) awaitBodyMemory(size int) (err error) {
 	return nil
 }
 
-// dropBody releases the body's memory. It may be called more than once.
+// dropBody may be called more than once.
 func (c *apiCall) dropBody() {
 	if c.releaseBody != nil {
 		c.releaseBody()

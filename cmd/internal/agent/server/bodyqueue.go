@@ -45,7 +45,6 @@ func newBodyQueue(limit int) *bodyQueue {
 	return &bodyQueue{limit: limit, held: make(map[destination]int), flows: make(map[flowKey]*flow)}
 }
 
-// reserve waits until size bytes fit, and returns the function that releases them. It fails when ctx is done.
 func (q *bodyQueue) reserve(ctx context.Context, key flowKey, size int) (release func(), err error) {
 	w := &bodyWaiter{size: size, admitted: make(chan struct{})}
 	q.mu.Lock()

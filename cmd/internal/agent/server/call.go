@@ -32,7 +32,7 @@ type apiCall struct {
 	route  route
 	params url.Values // from path, query and headers
 	args
-	body        []byte // the message body
+	body        []byte
 	releaseBody func()
 	status      int // HTTP status of a successful response
 
@@ -131,13 +131,10 @@ func (c *apiCall) extendWriteDeadline() {
 	}
 }
 
-// hurryReader sets a short write deadline for a local client. It is used while unread responses exceed their memory
-// budget.
 func (c *apiCall) hurryReader() {
 	_ = http.NewResponseController(c.w).SetWriteDeadline(time.Now().Add(c.limits.unreadTime))
 }
 
-// streamLines writes each value of seq as a line of JSON, until seq ends or the client is gone.
 func streamLines[T any](c *apiCall, seq iter.Seq2[T, error]) (any, error) {
 	c.w.Header().Set("Content-Type", typeStream)
 	_ = c.flush() // a disconnected client is detected by the first write below
