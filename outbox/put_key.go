@@ -24,11 +24,10 @@ func (r *record) fingerprint() fingerprint {
 	return fingerprint(h.Sum(nil))
 }
 
-// putKeys holds the values that identify a Put as a duplicate of an earlier one.
 type putKeys struct {
 	key      string // the idempotency key, or empty
 	otherKey string // the same key with or without its topic binding; see protocol.BindKey
-	scope    string // see record.keyScope
+	scope    string
 	sum      fingerprint
 	request  forwardedPut
 }
@@ -78,7 +77,6 @@ type keyEntry struct {
 
 func (e keyEntry) timeKey() []byte { return append(store.SeqKey(uint64(e.until)), e.key...) }
 
-// keyOfTimeKey extracts the key from the result of keyEntry.timeKey. It tolerates damaged input.
 func keyOfTimeKey(timeKey []byte) []byte { return timeKey[min(len(timeKey), 8):] }
 
 func entryKey(node, key string) []byte { return []byte(node + "\x00" + key) }
@@ -170,7 +168,6 @@ func (c *change) lookupKey(node, scope, key string, sum fingerprint) (seq uint64
 	return 0, reused
 }
 
-// findDuplicate returns the number of the message that an earlier Put with any of these keys has stored, or 0.
 func (c *change) findDuplicate(node string, keys putKeys) (seq uint64, err error) {
 	seq, err = c.findDuplicateRequest(keys.request)
 	if seq > 0 || err != nil || keys.key == "" {
@@ -183,7 +180,6 @@ func (c *change) findDuplicate(node string, keys putKeys) (seq uint64, err error
 	return c.lookupKey(node, keys.scope, keys.key, keys.sum)
 }
 
-// hasKey reports whether keys.key or keys.otherKey is stored for node and has not expired.
 func (o *Outbox) hasKey(node string, keys putKeys) (found bool) {
 	_ = o.view(func(tx kv.Tx) error { // an unreadable file has no keys
 		reader := change{tx: tx}
@@ -210,8 +206,7 @@ func (c *change) rememberKey(id ID, keys putKeys) {
 	}
 }
 
-// forgetExpiredKeys deletes the expired keys in small commits. It stops at an error, which has been logged, and
-// leaves the rest to the next call.
+// forgetExpiredKeys stops at an error, which has been logged, and leaves the remaining keys to the next call.
 func (o *Outbox) forgetExpiredKeys() {
 	const keysPerCommit = 512 // each key may be on a different page, and Puts wait for the commit
 	now := o.clock.now()

@@ -41,7 +41,7 @@ var (
 // A forwardedPut identifies a forwarded request. It is the zero value for a Put that was not forwarded.
 type forwardedPut struct {
 	wiring.PutRequest
-	origin string // the name of the forwarding node
+	origin string
 }
 
 func forwardedPutOf(extra wiring.PutOptions) forwardedPut {
@@ -105,7 +105,6 @@ func (c *change) findDuplicateRequest(p forwardedPut) (uint64, error) {
 	return binary.BigEndian.Uint64(b), nil
 }
 
-// rememberRequest records the job of p, and deletes the records of the requests that its sender has finished.
 func (c *change) rememberRequest(p forwardedPut, id ID) {
 	if p.Number == 0 {
 		return
@@ -136,7 +135,6 @@ func (c *change) forgetRequests(session string, floor uint64) {
 	}
 }
 
-// expireSessions deletes all idle sessions, and enough of origin's oldest sessions to allow a new one.
 func (c *change) expireSessions(origin string) {
 	var expired, ofOrigin []string
 	for key := range c.tx.Bucket(bucketRequests).Pairs([]byte(sessionPrefix)) {

@@ -35,7 +35,7 @@ type queue struct {
 	problem       string    // why the latest attempt failed; empty after a success
 	noListener    bool      // the latest attempt failed because the topic has no listener
 	retryAt       time.Time // zero unless delivery is backing off
-	inFlight      bool      // batches are in flight
+	inFlight      bool
 	flightEnded   time.Time // when inFlight last changed
 	handling      running
 	paused        headPause
@@ -56,7 +56,7 @@ func (o *Outbox) reachableLocked(node string) bool {
 	return (online || isWatching && codec.IsGroup(node) && o.groups != nil) && o.delivering.Err() == nil
 }
 
-// kickLocked starts or wakes the delivery to node if there are messages for it. o.mu is held.
+// o.mu is held.
 func (o *Outbox) kickLocked(node string) {
 	q := o.queues[node]
 	o.trackLocked(node, q != nil && q.state.count > 0 && !o.closed)
@@ -101,7 +101,6 @@ func (o *Outbox) shouldContinue(q *queue) bool {
 	return true
 }
 
-// watchReceivers keeps o.online up to date, until the Outbox is closed.
 func (o *Outbox) watchReceivers(d Directory) {
 	for set := range d.Providers(o.ctx, messengerService) {
 		o.mu.Lock()
@@ -148,7 +147,6 @@ type stall struct {
 	warnAt time.Time
 }
 
-// warnIfStalled logs a warning when a message has blocked its queue for stallTime, and hourly after that.
 func (o *Outbox) warnIfStalled(q *queue, s *stall, why string) {
 	st, now := o.stateOf(q), time.Now()
 	head, waiting := ID{q.node, st.acked + 1}, st.count
@@ -219,8 +217,7 @@ func decodeState(node string, value []byte) (state, error) {
 	}, nil
 }
 
-// admitReceiver creates a state for node if it has none, or returns a *FullError if there are too many receivers. If
-// it returns an error, nothing has changed.
+// If admitReceiver returns an error, nothing has changed.
 func (c *change) admitReceiver(node string) error {
 	if c.state(node) != nil {
 		return nil
@@ -237,7 +234,6 @@ func (c *change) addReceiver(node string) {
 	c.states[node] = &state{stream: newStream(), next: first, acked: first - 1, offered: first - 1, tracedFrom: first, mustJump: c.o.hasHistory}
 }
 
-// lastNumber returns the highest sequence number among the dead letters, delayed jobs and results of node, or 0.
 func lastNumber(tx kv.Tx, node string) (last uint64) {
 	for _, name := range [][]byte{bucketDeadLetters, bucketDelayed, bucketResults} {
 		k := tx.Bucket(name).KeyBefore(idKey(ID{node, firstJobID}))

@@ -2,7 +2,6 @@ package outbox
 
 import "github.com/parley-mesh/parley/outbox/internal/store"
 
-// unqueuedCount counts the messages of one receiver that are outside its queue.
 type unqueuedCount struct{ delayed, dead int64 }
 
 // unqueuedCounts is keyed by receiver, and has no zero entries. It lets monitoring avoid a scan of the file.

@@ -106,7 +106,6 @@ func (c *change) makeDeadLetter(s stored, reason Reason, text string) {
 	c.log(o.quiet.Warn, "message moved to the dead letters", slog.String("id", id.String()), slog.String("reason", reason.String()), slog.String("err", text))
 }
 
-// failuresOf returns how many times the handler of a queued message has failed.
 func (c *change) failuresOf(seqID ID) uint32 {
 	if st := c.state(seqID.Node); st != nil && !codec.IsGroup(seqID.Node) {
 		return st.failuresOf(seqID.Seq) &^ attemptsNever
@@ -198,8 +197,6 @@ func (c *change) damagedRecord(s stored, err error) {
 	c.makeDeadLetter(s, Damaged, err.Error())
 }
 
-// storedDeadLetters yields the keys and values of bucketDeadLetters, starting at first. It skips entries that a
-// tombstone covers.
 func storedDeadLetters(tx kv.Tx, first []byte) iter.Seq2[[]byte, []byte] {
 	return func(yield func(k, v []byte) bool) {
 		for k, v := range tx.Bucket(bucketDeadLetters).Pairs(first) {
@@ -211,7 +208,6 @@ func storedDeadLetters(tx kv.Tx, first []byte) iter.Seq2[[]byte, []byte] {
 	}
 }
 
-// loadDeadLetters counts the dead letters, and reports those that bucketOrder lists but the file has lost.
 func (c *change) loadDeadLetters() {
 	var present, listed uint64
 	for k, v := range storedDeadLetters(c.tx, nil) {
