@@ -47,8 +47,6 @@ func (c *change) undelay(s stored, begin int64) assignment {
 	return c.takeAssignment(s.ID)
 }
 
-// postpone turns a group message into a delayed job for the delay that its handler requested, or until its TTL
-// expires.
 func (c *change) postpone(s stored, r *record, a assignment, delay time.Duration) {
 	if r.expires > 0 {
 		delay = min(delay, r.expires.sub(c.o.clock.now()))
@@ -105,7 +103,6 @@ func (c *change) enqueueDue(limit int) {
 	}
 }
 
-// schedule queues delayed jobs as they become due, until the Outbox is closed.
 func (o *Outbox) schedule() {
 	const most = 1024 // jobs per commit; limited because Puts wait for the commit
 	limit, backoff := most, reclaimBackoff
@@ -129,7 +126,7 @@ func (o *Outbox) schedule() {
 	}
 }
 
-// awaitDue waits until a delayed job is due. It returns false when the Outbox is closed.
+// awaitDue returns false when the Outbox is closed.
 func (o *Outbox) awaitDue() bool {
 	for o.ctx.Err() == nil {
 		o.mu.Lock()

@@ -50,7 +50,6 @@ func startClock(saved []byte, downtime downtimeFunc) (clock, error) {
 
 func (c *clock) now() instant { return c.base.add(time.Since(c.started)) }
 
-// save encodes the clock for startClock. wall is the current system time.
 func (c *clock) save(wall time.Time) []byte {
 	b := binary.BigEndian.AppendUint64(make([]byte, store.HeaderSize, store.HeaderSize+clockSize), uint64(c.now()))
 	return store.AddChecksum("clock", binary.BigEndian.AppendUint64(b, uint64(wall.UnixMilli())))
@@ -155,8 +154,6 @@ func (c *change) expireAt(at instant, id ID) {
 	c.tx.Bucket(bucketExpiry).Put(timeKey(at, id), nil)
 }
 
-// mayAnswer reports whether node may still respond soon, because delivery to it is running or has just stopped, or
-// this Outbox has just opened.
 func (o *Outbox) mayAnswer(node string) bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()

@@ -73,7 +73,7 @@ func (o *Outbox) queueStates() []Receiver {
 	return all
 }
 
-// countRunningLocked returns how many handlers are running for the messages of q. o.mu is held.
+// o.mu is held.
 func (q *queue) countRunningLocked() (n int) {
 	if !q.handling.since.IsZero() {
 		return 1

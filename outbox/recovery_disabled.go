@@ -37,7 +37,6 @@ func disabledStore(dir, name string, err error, loss string, log *slog.Logger) *
 	return store.Disabled(path, cause, wrapStoreError)
 }
 
-// remedyFor returns the advice for an operator after opening the file at path has failed with err.
 func remedyFor(path string, err error, loss string) string {
 	discard := fmt.Sprintf("run "+wiretext.MoveAside+` and restart the node to start with an empty file (%s)`,
 		shellWord(path), shellWord(store.DamagedName(path)), loss)

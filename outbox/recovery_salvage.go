@@ -11,7 +11,6 @@ import (
 	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
-// whyRescued is the text of a dead letter that was created from a salvaged queue record.
 const whyRescued = "it was recovered from a damaged file, and may have been handled or removed already"
 
 // A rescuer restores records that salvage finds in unreachable pages. A valid checksum does not prove that a record is
@@ -72,7 +71,6 @@ func (r *rescuer) restoreIndexed(id ID, value []byte) {
 	}
 }
 
-// makeDeadLetter dead-letters value if it is the record for seqID and there is no evidence that it has left q.
 func (r *rescuer) makeDeadLetter(q *incompleteQueue, seqID ID, value []byte) {
 	if seqID.Seq <= q.acked || seqID.Seq >= q.next {
 		return

@@ -27,7 +27,6 @@ func (p *pool) countsAsFailure(cause error) bool {
 	return isPermanent(cause) && time.Since(p.serverRejectedAt) > delivery.AttemptTimeout
 }
 
-// isRejectedServer reports whether a result query has failed because the worker rejects this server.
 func (o *Outbox) isRejectedServer(err error) bool {
 	return err != nil && o.isShared() && (errors.Is(err, unicast.ErrForbidden) || delivery.IsServerRejection(err))
 }

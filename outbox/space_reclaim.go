@@ -38,9 +38,8 @@ func (o *Outbox) oversized() bool {
 	return o.fileSize > 3*content+shrinkGain
 }
 
-// reclaim deletes the records under tombstones and then compacts the file, as far as free space allows. After each
-// commit that moves dead letters, it stops moving them if interrupt returns true. It reports whether it made progress
-// without any failure.
+// reclaim deletes the records under tombstones and then compacts the file, as far as free space allows. It reports
+// whether it made progress without any failure.
 //
 // Each failed commit verifies the whole file, so erasing and moving each stop at their first failure.
 func (o *Outbox) reclaim(interrupt func() bool) (progress bool) {

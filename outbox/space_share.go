@@ -36,7 +36,6 @@ const (
 	shareKinds
 )
 
-// A share is one receiver's usage of one kind of record.
 type share struct {
 	bytes   int64
 	evicted uint64 // the receiver has no entries before this position in the index; see nextToEvict
@@ -70,7 +69,6 @@ func (c *change) share(kind shareKind, node string) share {
 	return c.o.shares[kind][node].plus(c.shares[kind][node]) // no lock is needed, because only this goroutine writes shares
 }
 
-// admitMessage returns a *FullError unless node may add a message of that size to its queue or its delayed jobs.
 func (c *change) admitMessage(node string, size int64) error {
 	own := c.share(delayedShare, node).bytes
 	if st := c.state(node); st != nil {

@@ -120,7 +120,6 @@ func (c *change) cover(id ID, reason Reason, text string) {
 	c.writeTombstone(l)
 }
 
-// uncover removes id from its tombstone, if any, splitting the range if necessary.
 func (c *change) uncover(id ID) {
 	l, ok := tombstoneOf(c.tx, id)
 	if !ok {
