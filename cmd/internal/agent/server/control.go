@@ -136,7 +136,7 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// Close gives calls in progress a second to finish, closes the streams and removes the socket.
+// Close gives calls in progress half a second to finish, closes the streams and removes the socket.
 func (s *Server) Close() error {
 	s.once.Do(func() { close(s.closing) })
 	defer time.AfterFunc(s.limits.drain, s.stop).Stop()

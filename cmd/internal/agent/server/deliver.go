@@ -10,7 +10,6 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
-// deliver passes a message from any route or frame to the agent.
 func (b *base) deliver(ctx context.Context, d api.Delivery) (api.Result, error) {
 	if err := d.CheckOptions(d.Kind); err != nil {
 		return api.Result{}, err

@@ -89,7 +89,6 @@ func (c *apiCall) follow(ctx context.Context) (any, error) {
 	}
 }
 
-// acquireFeed returns the feed with the given ID if it is for pattern, and otherwise a new feed.
 func (g *HTTPServer) acquireFeed(id, pattern string) *feed {
 	g.feeds.mu.Lock()
 	defer g.feeds.mu.Unlock()
@@ -214,7 +213,6 @@ func (f *feed) end(g *HTTPServer) {
 	close(f.done)
 }
 
-// attach makes c the feed's client, and replays the events that c has not seen.
 func (f *feed) attach(c *feedClient) {
 	f.detach()
 	f.client = c
@@ -249,7 +247,6 @@ func (f *feed) add(g *HTTPServer, n int, e feedEvent) {
 	f.write(e)
 }
 
-// trim drops the oldest events that exceed the feed's share of the memory for histories.
 func (f *feed) trim(g *HTTPServer) {
 	share := min(g.limits.history, g.limits.histories/max(g.feeds.count(), 1))
 	for f.bytes > share {

@@ -34,8 +34,6 @@ type HTTPConfig struct {
 	Origins []string // accepted origins of web pages, such as https://app.example.org
 }
 
-// ErrTokenNeeded means that the address can be reached from other machines and there
-// is no token.
 var ErrTokenNeeded = errors.New("is reachable from other machines, so it requires a token")
 
 // HTTPListener is the bound address of a gateway, with its access rules.
@@ -69,7 +67,7 @@ func ListenHTTP(cfg HTTPConfig) (*HTTPListener, error) {
 	}
 	l.tcp = bound.(*net.TCPListener)
 	if _, err := cleanHosts([]string{host}); err == nil {
-		l.hosts = append(l.hosts, strings.ToLower(host)) // accept the host name used for binding
+		l.hosts = append(l.hosts, strings.ToLower(host))
 	}
 	if err := l.setTokens(cfg); err != nil {
 		_ = l.tcp.Close()
@@ -102,7 +100,6 @@ func (l *HTTPListener) setTokens(cfg HTTPConfig) error {
 	return nil
 }
 
-// Loopback reports whether only this machine can reach the gateway.
 func (l *HTTPListener) Loopback() bool { return l.tcp.Addr().(*net.TCPAddr).IP.IsLoopback() }
 
 func (l *HTTPListener) Info() api.Gateway {
@@ -192,7 +189,6 @@ func (g *HTTPServer) writeFault(c *apiCall, err error) {
 	_ = c.respond(status, f.WithOutput())
 }
 
-// noteFault counts CodeBusy faults. If the shutdown cancelled the call, it returns f rewritten to say so.
 func (g *HTTPServer) noteFault(f *api.Fault) *api.Fault {
 	if f.Code == api.CodeBusy {
 		g.stats.busy.Add(1)
@@ -204,7 +200,7 @@ func (g *HTTPServer) noteFault(f *api.Fault) *api.Fault {
 	return f
 }
 
-// Close rejects new calls, gives those in progress a second to finish, and closes the streams. It returns when all
+// Close rejects new calls, gives those in progress half a second to finish, and closes the streams. It returns when all
 // calls have returned, and may be called more than once.
 func (g *HTTPServer) Close() (err error) {
 	g.once.Do(func() {
@@ -239,7 +235,6 @@ func (g *HTTPServer) isClosing() bool {
 	}
 }
 
-// enter registers a call, unless the gateway is closing.
 func (g *HTTPServer) enter() bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()

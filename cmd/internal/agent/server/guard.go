@@ -14,7 +14,6 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
-// guard checks host name, origin and token, in that order, and then runs the call.
 func (g *HTTPServer) guard(c *apiCall) error {
 	if err := g.checkHost(c.r); err != nil {
 		return err
@@ -58,8 +57,6 @@ func (g *HTTPServer) checkHost(r *http.Request) error {
 	return nil
 }
 
-// hostAllowed reports whether host, with or without a port, is an IP address,
-// localhost, or one of names.
 func hostAllowed(host string, names []string) bool {
 	if len(host) > maxOrigin {
 		return false
@@ -88,7 +85,6 @@ func digits(s string) bool {
 	return s != "" && !strings.ContainsFunc(s, func(r rune) bool { return r < '0' || r > '9' })
 }
 
-// checkOrigin rejects web pages of foreign origins that were not allowed.
 func (g *HTTPServer) checkOrigin(w http.ResponseWriter, r *http.Request) error {
 	origins, site := r.Header["Origin"], r.Header.Get("Sec-Fetch-Site")
 	if len(origins) == 0 {

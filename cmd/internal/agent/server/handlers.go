@@ -13,7 +13,6 @@ import (
 	"github.com/parley-mesh/parley/internal/limit/jsonlimit"
 )
 
-// withJSON adapts a Backend method whose argument is the request's JSON body.
 func withJSON[In, Out any](method func(Backend, context.Context, In) (Out, error)) func(*apiCall, context.Context) (any, error) {
 	return withJSONUpTo(api.MaxJSON, method)
 }

@@ -46,7 +46,6 @@ func (b *base) deliverKeyed(caller context.Context, d api.Delivery) (api.Result,
 	return result, err
 }
 
-// deliverDetached delivers d with the deadline and the values of caller, and ignores its cancellation.
 func (b *base) deliverDetached(caller context.Context, d api.Delivery) (_ api.Result, err error) {
 	defer func() {
 		if p := recover(); p != nil {

@@ -9,7 +9,6 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
-// The paths of one job.
 const (
 	paramJob = "job"
 
@@ -41,7 +40,6 @@ func withJobAction(action string) func(*apiCall, context.Context) (any, error) {
 	return func(c *apiCall, ctx context.Context) (any, error) { return c.job(ctx, api.JobCall{Action: action}) }
 }
 
-// jobResult waits for the job, and responds with its result or with the reason why there is none.
 func (c *apiCall) jobResult(ctx context.Context) (any, error) {
 	job, err := c.job(ctx, api.JobCall{Wait: true})
 	if err != nil {
@@ -99,8 +97,7 @@ func (c *apiCall) job(ctx context.Context, asked api.JobCall) (api.Job, error) {
 	return c.jobFor(ctx, c.rights, asked)
 }
 
-// enterWait reserves a slot for a request that waits for a job. At the gateway, a wait counts as a stream, so that
-// waits cannot use up all connections.
+// enterWait counts a wait at the gateway as a stream, so that waits cannot use up all connections.
 func (c *apiCall) enterWait() (leave func(), err error) {
 	if c.gateway != nil {
 		return c.gateway.enterStream()

@@ -33,7 +33,7 @@ func (k *keyring) find(token string) (_ grant, ok bool) {
 	return held.grant, ok
 }
 
-// replace replaces the valid tokens. Existing grants stay valid for each token that keeps all its rights.
+// replace keeps the existing grants of each token that keeps all its rights.
 func (k *keyring) replace(tokens Tokens) (change api.TokenChange) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
