@@ -21,7 +21,6 @@ type unfinished struct {
 	state *Shared // nil if this node does not share the state
 }
 
-// Serve serves an inbound connection until it closes.
 func (s *Sharer) Serve(conn Conn) error {
 	if !s.tasks.Enter() {
 		return nil
@@ -128,7 +127,6 @@ func (in *inbound) handleChanges(body []byte) error {
 	})
 }
 
-// acceptIfAllowed calls take if the peer may write the state, and acknowledges or rejects the frame.
 func (in *inbound) acceptIfAllowed(state string, take func() error) error {
 	s := in.sharer
 	err := in.checkWriter(s.ctx, state)

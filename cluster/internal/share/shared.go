@@ -127,7 +127,6 @@ func (s *Sharer) Add(name string, state State, traits Traits) (*Shared, error) {
 	return sh, nil
 }
 
-// Done returns a channel that is closed when the state is closed.
 func (sh *Shared) Done() <-chan struct{} { return sh.ctx.Done() }
 
 // Write calls apply, which modifies the state and returns the change, and replicates that change unless it is nil.
@@ -178,8 +177,6 @@ func (sh *Shared) merge(b []byte, from string) error {
 	return err
 }
 
-// callAsync runs f, which calls into the state, in a new goroutine, unless the previous call with the same flag is
-// still running.
 func (sh *Shared) callAsync(isRunning *atomic.Bool, f func()) {
 	if isRunning.CompareAndSwap(false, true) {
 		sh.callers.Start(func() {

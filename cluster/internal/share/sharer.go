@@ -46,7 +46,6 @@ const (
 	MaxMerged = 4 * MaxState
 )
 
-// These errors are returned by a Sharer and its states.
 var (
 	ErrClosed       = errors.New("the state is closed")
 	ErrShared       = errors.New("this node already shares a state of that name")
@@ -189,7 +188,6 @@ func New(cluster Cluster, self wire.Instance, interval time.Duration, log *ratel
 	return s
 }
 
-// Names returns the names of the states, without the reserved ones.
 func (s *Sharer) Names() (names []string) {
 	for _, state := range s.all() {
 		if !IsReserved(state.name) {
@@ -203,7 +201,6 @@ func (s *Sharer) Names() (names []string) {
 // Merge must verify the data.
 func IsReserved(state string) bool { return strings.HasPrefix(state, wire.ReservedState) }
 
-// Stats returns the current statistics.
 func (s *Sharer) Stats() Stats {
 	s.mu.Lock()
 	stats := s.stats

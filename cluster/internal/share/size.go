@@ -37,7 +37,6 @@ func (sh *Shared) takeSize() int {
 // sizeTime is the minimum interval between snapshots that are taken only to measure the size.
 const sizeTime = 10 * time.Second
 
-// refreshSize updates knownSize in the background if it may be outdated.
 func (sh *Shared) refreshSize() {
 	sh.mu.Lock()
 	age := time.Since(sh.sized)

@@ -75,7 +75,6 @@ func (p *spreader) forward(sh *Shared, arrived wire.Batch) {
 	p.route(b, a)
 }
 
-// receivers returns the peers in an arc that need the changes of an origin.
 func (p *spreader) receivers(state string, origin uint64, a arc) []Peer {
 	var all ring
 	if sh := p.sharer.byName(state); sh != nil {
@@ -165,7 +164,6 @@ func (p *spreader) inTransit(state string, peer uint64) map[uint64]uint64 {
 	return before
 }
 
-// awaitDelivery waits until no local changes to a state are in transit to a peer.
 func (p *spreader) awaitDelivery(ctx context.Context, state string, peer uint64) {
 	backoff := await.Backoff{Min: time.Millisecond, Max: settleTime} // poll, because nothing signals that a link is stuck
 	for {
@@ -175,8 +173,6 @@ func (p *spreader) awaitDelivery(ctx context.Context, state string, peer uint64)
 	}
 }
 
-// flush waits until the next hops have accepted all pending batches, or have failed. It returns false if ctx is done
-// first.
 func (p *spreader) flush(ctx context.Context) bool {
 	p.sendGathered()
 	p.mu.Lock()
