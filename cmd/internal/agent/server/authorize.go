@@ -5,7 +5,6 @@ import "github.com/parley-mesh/parley/internal/control/api"
 // An authorizer checks the caller's rights for a route, after the parameters are parsed.
 type authorizer func(*apiCall) error
 
-// A route without an authorizer is restricted to the agent's owner.
 func (c *apiCall) authorize() error {
 	check := c.route.needs
 	if check == nil {

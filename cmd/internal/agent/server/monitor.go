@@ -102,7 +102,6 @@ func (m *Monitor) guard(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// Rejected returns how many connections were over the limit, plus the requests for a foreign host name.
 func (m *Monitor) Rejected() uint64 {
 	return m.base.stats.connectionsRefused.Load() + m.base.stats.hostRefused.Load()
 }

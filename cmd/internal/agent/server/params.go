@@ -101,7 +101,6 @@ func checkMessage(d *api.Delivery, _ time.Duration) error {
 	return nil
 }
 
-// parse completes c.params from the query and the headers, and sets c.args.
 func (c *apiCall) parse() error {
 	query, err := url.ParseQuery(c.r.URL.RawQuery)
 	if err != nil {

@@ -27,7 +27,6 @@ const passTimeout = 10 * time.Second
 // dropped.
 const maxInTransit = 1024
 
-// dial connects the caller to a service of another node.
 func (c *apiCall) dial(ctx context.Context) (any, error) {
 	router := c.agent.Router()
 	if router == nil {
@@ -55,7 +54,7 @@ func (c *apiCall) dial(ctx context.Context) (any, error) {
 
 // passDialed passes conn to the caller, and returns when the caller disconnects or the node loses the route of conn.
 func (c *apiCall) passDialed(control, conn net.Conn) {
-	if socket.Pass(control, conn) != nil { // the caller sees a failure
+	if socket.Pass(control, conn) != nil {
 		return
 	}
 	c.agent.Substitute(conn, &passedConn{control.(*net.UnixConn)})
@@ -107,8 +106,7 @@ func (c *apiCall) acceptFor(ctx context.Context) (any, error) {
 	})
 }
 
-// closeReceived closes the agent's copy of each passed connection once the process acknowledges it. It runs until
-// control or inTransit is closed.
+// closeReceived closes the agent's copy of each passed connection once the process acknowledges it.
 func closeReceived(control net.Conn, inTransit <-chan net.Conn) {
 	for socket.AwaitReceipt(control) == nil {
 		conn, ok := <-inTransit
@@ -163,8 +161,7 @@ func (c *apiCall) upgrade(ctx context.Context, header http.Header, use func(cont
 
 var errCallerGone = errors.New("the caller disconnected")
 
-// switchProtocols hijacks the connection, responds with status 101, and returns the connection once the caller has
-// acknowledged that.
+// switchProtocols returns the hijacked connection once the caller has acknowledged the response.
 func (c *apiCall) switchProtocols(ctx context.Context, header http.Header) (net.Conn, error) {
 	control, buffered, err := http.NewResponseController(c.w).Hijack()
 	if err != nil {
@@ -180,7 +177,7 @@ func (c *apiCall) switchProtocols(ctx context.Context, header http.Header) (net.
 	return control, nil
 }
 
-// foreignPort is a placeholder for the listener of another process. It accepts nothing.
+// foreignPort is a placeholder for the listener of another process.
 type foreignPort struct {
 	port   int
 	once   sync.Once

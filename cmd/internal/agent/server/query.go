@@ -50,7 +50,6 @@ func (b *base) isSelf(node string) bool {
 
 func (c *apiCall) listAudience(ctx context.Context) (any, error) { return c.audience(ctx, c.to) }
 
-// requestAll runs a query, and writes one line of JSON for each node as soon as it has a result.
 func (c *apiCall) requestAll(ctx context.Context) (any, error) {
 	q, err := c.query()
 	if err != nil {

@@ -31,8 +31,6 @@ type route struct {
 
 func (rt route) isMessage() bool { return rt.kind != "" }
 
-// messageQuery returns the parameters that the gateway accepts for a kind of message: the given
-// ones, the kind's options, and headers.
 func messageQuery(kind string, names ...string) []string {
 	for _, o := range api.PublicOptions(kind) {
 		if o.Header == "" {
