@@ -19,7 +19,7 @@ type Reason uint8
 
 const (
 	Expired Reason = 1 + iota // the TTL expired before the message was handled
-	Failed                    // the handler failed too often, or the message exceeds the current size limit of either node
+	Failed                    // the handler failed too often or returned ErrNever, or the message exceeds the current size limit of either node
 	Damaged                   // the record on disk is damaged; the message may have been handled
 	Unknown                   // delivery was abandoned without a response from the receiver; the message may have been handled
 )

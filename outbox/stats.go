@@ -13,7 +13,7 @@ import (
 type Stats struct {
 	Pending, PendingBytes uint64 // queued messages; the size of queued and delayed messages, as counted toward Config.MaxBytes
 	Dead, DeadBytes       uint64 // dead letters, and their size as counted toward Config.MaxDeadBytes
-	Receivers             uint64 // nodes with waiting messages
+	Receivers             uint64 // nodes and groups with queued messages
 	Keys                  uint64 // idempotency keys that are remembered
 
 	Puts, PutsFailed       uint64 // Put calls that succeeded, and that failed
@@ -117,5 +117,4 @@ func (o *Outbox) Oldest() (put time.Time, err error) {
 	return put, nil
 }
 
-// Dir returns the directory that was passed to Open.
 func (a outboxAPI) Dir() string { return a.o.dir }

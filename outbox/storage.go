@@ -42,8 +42,7 @@ func (s *storage) update(fn func(kv.Tx) error) (committed bool, err error) {
 // neither logged nor counted as a failure.
 func (s *storage) isDeposed(err error) bool { return s.isReplicated() && errors.Is(err, ErrClosed) }
 
-// condition returns the result of store.Store.Condition. The result is empty for a replicated outbox, because the
-// journal's owner reports the state of its disk.
+// condition reports nothing for a replicated outbox, because the journal's owner reports the state of its disk.
 func (s *storage) condition() (disabled, remedy, writeError string) {
 	if s.isReplicated() {
 		return "", "", ""
