@@ -83,7 +83,6 @@ func (x *Index) Subscribers(topics []string) map[wiring.TopicInstance]uint64 {
 	return found
 }
 
-// Publishers returns the instances with a topic that may match one of the patterns.
 func (x *Index) Publishers(patterns []string) map[wiring.TopicInstance]struct{} {
 	found := make(map[wiring.TopicInstance]struct{})
 	for _, p := range patterns {

@@ -53,7 +53,6 @@ const (
 	FlagHolePunch             // see Introduction
 )
 
-// Signed returns the bytes that the seal covers.
 func (c ConnectRequest) Signed() []byte {
 	b := c.Port.Append(appendShort(nil, c.Leaf))
 	b = append(appendShort(appendShort(b, c.From), c.Meet), c.Token[:]...)
