@@ -16,14 +16,12 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
-// lagged is the event that tells a client that it has missed events.
 type lagged struct {
 	Type string    `json:"type"`
 	Time time.Time `json:"time"`
 	Lost int       `json:"lost,omitempty"` // 0 if the number is unknown because the stream was resumed
 }
 
-// missed records that a slow stream lost n events, and returns the event that reports it.
 func (g *HTTPServer) missed(n int) lagged {
 	g.stats.streamsLost.Add(uint64(n))
 	return lagged{Type: api.ListenerLagged, Time: time.Now(), Lost: n}
@@ -107,7 +105,7 @@ type sse struct {
 	n      int    // number of the last event
 
 	mu  sync.Mutex // serializes writes
-	err error      // the first write error
+	err error
 }
 
 // begin writes the header. If resumed is set, it also sends a "lagged" event, because missed events are not replayed.
@@ -151,7 +149,6 @@ func (s *sse) text(text string) error {
 	})
 }
 
-// write calls encode within the write deadline, flushes, and counts a client that was too slow.
 func (s *sse) write(encode func() error) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()

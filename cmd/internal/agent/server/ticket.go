@@ -46,7 +46,6 @@ func (u unusedTicket) isValid(now time.Time) bool {
 	return now.Before(u.until) && u.validity.Err() == nil
 }
 
-// usedTicket is the stream that a ticket has opened.
 type usedTicket struct {
 	grant
 	url       string
@@ -68,7 +67,7 @@ func newTickets(most int, life time.Duration) *tickets {
 	return &tickets{max: most, life: life, unused: make(map[secret]unusedTicket), used: make(map[secret]*usedTicket)}
 }
 
-// issue creates a ticket. ok is false when too many are unused.
+// issue fails when too many tickets are unused.
 func (t *tickets) issue(g grant, now time.Time) (ticket string, until time.Time, ok bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -170,7 +169,6 @@ func (c *apiCall) ticket(context.Context) (any, error) {
 	return map[string]any{"ticket": ticket, "expires": expires.UTC()}, nil
 }
 
-// ticketRights returns the rights of the scopes in the query, or the caller's own rights if there are no scopes.
 func (c *apiCall) ticketRights() (none rights.Rights, err error) {
 	// The body is unused, but ignoring one that contains scopes would grant more than was requested.
 	body, _ := io.ReadAll(io.LimitReader(c.r.Body, maxScopeBytes))

@@ -26,7 +26,8 @@ type Tokens map[secret]rights.Rights
 // It ignores what editors, secret stores and env files add around a token: a byte order mark, white space and quotes.
 // Lines may end with LF, CRLF or CR.
 //
-// The warnings list the lines whose token has all rights and does not look random. Neither they nor the error contain a token.
+// The warnings list up to 16 lines whose token has all rights and does not look random. Neither they nor the error
+// contain a token.
 func ParseTokens(text string) (_ Tokens, warnings []string, _ error) {
 	scopes := make(map[secret][]rights.Scope)
 	number := 0
@@ -92,7 +93,7 @@ func addTokenLine(scopes map[secret][]rights.Scope, line string) (unscoped strin
 	return "", nil
 }
 
-// checkToken validates a token. The error never contains the token.
+// checkToken never includes the token in its error.
 func checkToken(token string) error {
 	if n := len(token); n < minToken || n > maxToken {
 		return fmt.Errorf("the token has %d characters and must have between %d and %d", n, minToken, maxToken)

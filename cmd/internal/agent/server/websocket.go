@@ -50,7 +50,6 @@ func (c *apiCall) websocket(ctx context.Context) (any, error) {
 	return nil, nil
 }
 
-// checkPublicMessage is like checkMessage, but also applies the gateway's limit on the timeout.
 func checkPublicMessage(d *api.Delivery, timeout time.Duration) error {
 	if err := checkTimeout(timeout); err != nil {
 		return err

@@ -25,8 +25,8 @@ var errWebsocketForm = errors.New("the client sent an unsupported WebSocket mess
 type websocketConn struct {
 	ws     *websocket.Conn
 	limits limits
-	cutOff func()          // called when an unresponsive client is disconnected
-	ctx    context.Context // stops keepAlive
+	cutOff func() // called when an unresponsive client is disconnected
+	ctx    context.Context
 	cancel context.CancelFunc
 
 	isBinary   atomic.Bool

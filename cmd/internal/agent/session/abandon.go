@@ -7,7 +7,6 @@ import (
 	"github.com/parley-mesh/parley/internal/control/frame"
 )
 
-// Abandon implements api.Sink.
 func (a *attachment) Abandon() (unwritten int) {
 	a.abandoning.Do(func() { a.unwritten = a.out.abandon() })
 	return a.unwritten[a.ref]

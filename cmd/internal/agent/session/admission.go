@@ -56,8 +56,6 @@ func (a *attachment) queueLarge(ctx context.Context, seq uint64, m api.Message) 
 	return true
 }
 
-// offerLargeValue is like offerValue for a value that needs a reservation. It waits for the reservation until ctx is
-// done.
 func (s *session) offerLargeValue(ctx context.Context, f *frame.FromAgent, value []byte) bool {
 	room := s.Memory.largeMessages
 	p := room.take(ctx, s.holder, room.allocationFor(value))
@@ -73,7 +71,6 @@ func (s *session) offerLargeValue(ctx context.Context, f *frame.FromAgent, value
 	return true
 }
 
-// unparkLargeLocked queues a reply that needs a reservation. If none is available, it queues a fault instead.
 func (o *output) unparkLargeLocked(r parkedReply) {
 	p := o.replyBuffer.large.takeNow(r.to.holder, allocation{size: len(r.body)})
 	if p == nil {
@@ -96,8 +93,6 @@ func (o *output) addLargeLocked(f *largeFrame) {
 	o.largeBytes += f.reservation.size
 }
 
-// takeLargeLocked returns the next bytes to write while a large frame is queued: first the frames before it, then its
-// pieces.
 func (o *output) takeLargeLocked() (b []byte) {
 	f := o.large[0]
 	if f.before != nil {

@@ -44,7 +44,7 @@ type attachment struct {
 type attachments struct {
 	mu    sync.Mutex
 	byRef map[frame.Ref]*attachment
-	holds int // number of attachments with isHold set
+	holds int
 }
 
 func (s *session) attach(f *frame.FromClient) error {
@@ -156,8 +156,7 @@ func (as *attachments) remove(a *attachment) {
 	}
 }
 
-// key returns the key of ref in attachments.byRef. A session without hello has at most one attachment, which every ref
-// selects.
+// key maps every ref to the same key in a session without hello, which has at most one attachment.
 func (s *session) key(ref frame.Ref) frame.Ref {
 	if !s.greeted {
 		return frame.Ref{}
@@ -237,7 +236,6 @@ func (a *attachment) Offer(seq uint64, m *api.Message, b *flush.Batch) bool {
 	return true
 }
 
-// Put implements api.Sink. attach also calls it with the events that the agent yields.
 func (a *attachment) Put(ctx context.Context, ev api.ListenerEvent) bool {
 	if ev.Type != api.ListenerMessage {
 		return a.putNote(ctx, ev)
@@ -283,13 +281,10 @@ func (a *attachment) queueLocked(seq uint64, m *api.Message) bool {
 	return true
 }
 
-// AwaitWritten implements api.Sink.
 func (a *attachment) AwaitWritten(ctx context.Context) bool { return a.out.awaitWritten(ctx) }
 
-// AnswersMarks implements api.Sink.
 func (a *attachment) AnswersMarks() bool { return a.answersMarks }
 
-// putNote is like Put for an event without a message.
 func (a *attachment) putNote(ctx context.Context, ev api.ListenerEvent) bool {
 	if a.out.lockWhenSpace(ctx, readBacklog) != nil {
 		return false
