@@ -25,7 +25,6 @@ type clientCall struct {
 	attempt   *attempt // the fast-path attempt; kept for reuse while isStarted is false
 }
 
-// deliver starts sending a message. It returns an error if the message is rejected.
 func (s *session) deliver(f *frame.FromClient) error {
 	if f.IsQuiet() {
 		return s.deliverQuiet(f)
@@ -67,7 +66,6 @@ func (c *clientCall) runInPool(ctx context.Context, cancel context.CancelFunc, d
 	c.goroutinePool.run(func() { c.run(ctx, cancel, d) })
 }
 
-// runInLane runs the call after the earlier messages in its lane have been sent.
 func (c *clientCall) runInLane(ctx context.Context, cancel context.CancelFunc, d api.Delivery) {
 	waiting := &d
 	claim := context.AfterFunc(ctx, func() {
@@ -140,7 +138,6 @@ func (s *session) deliverNow(ctx context.Context, d api.Delivery) (r api.Result,
 	return r, d.Check(r)
 }
 
-// handled completes a successful send or request.
 func (c *clientCall) handled(member string, reply []byte, b *flush.Batch) {
 	s, ref, isRequest := c.session, c.ref, c.kind == api.KindRequest
 	defer s.work.done()

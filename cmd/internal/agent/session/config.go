@@ -29,10 +29,10 @@ type Config struct {
 	Timeout        time.Duration // default timeout of a message
 	HandlerTimeout time.Duration // default timeout of an answering listener
 
-	Rights  rights.Rights // the client's rights
-	IsLocal bool          // the client may use the features reserved for parley's commands
-	Bodies  Budget        // budget for call bodies, shared among sessions; may be nil
-	Waits   Budget        // budget for job waits, shared among sessions; each wait takes 1
+	Rights  rights.Rights
+	IsLocal bool   // the client may use the features reserved for parley's commands
+	Bodies  Budget // budget for call bodies, shared among sessions; may be nil
+	Waits   Budget // budget for job waits, shared among sessions; each wait takes 1
 
 	// Check validates and normalizes a message.
 	Check func(d *api.Delivery, timeout time.Duration) error
@@ -67,7 +67,7 @@ type Agent interface {
 }
 
 // FastPath is the interface through which a session sends and answers messages without a goroutine or timer for each.
-// agent.Agent implements it. If it declines a message, or a call fails, the session falls back to [Agent].
+// If it declines a message, or a call fails, the session falls back to [Agent].
 type FastPath interface {
 	// StartCall starts a send or request as unicast.Messenger.Start does. If it returns false, it has done nothing.
 	StartCall(ctx context.Context, c *unicast.Call, d *api.Delivery, timeout time.Duration, then unicast.Completion, b *flush.Batch) bool

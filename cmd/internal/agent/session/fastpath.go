@@ -101,7 +101,6 @@ func (a *attempt) Complete(reply []byte, member string, err error, b *flush.Batc
 	a.call.handled(member, reply, b)
 }
 
-// giveUp cancels the call, unless it has succeeded.
 func (a *attempt) giveUp() {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -111,7 +110,6 @@ func (a *attempt) giveUp() {
 	}
 }
 
-// handOverLocked moves the call to the slow path. Repeated calls have no effect.
 func (a *attempt) handOverLocked() {
 	if a.state == attemptHandedOver {
 		return

@@ -136,7 +136,6 @@ func (c *jobCall) run(ctx context.Context, asked api.JobCall) (err error) {
 	return nil
 }
 
-// sendLarge waits until the output has space, and then rereads and sends the result.
 func (c *jobCall) sendLarge(id string) error {
 	c.jobs.largeSlot <- struct{}{} // the current holder returns when the session closes
 	defer func() { <-c.jobs.largeSlot }()

@@ -68,7 +68,6 @@ type laneBatch struct {
 	bodies []byte // concatenated bodies of the items whose job is nil
 }
 
-// capacity returns the size of t's buffers, in bytes.
 func (t laneBatch) capacity() int {
 	const itemBytes = 56
 	return cap(t.items)*itemBytes + cap(t.bodies)
@@ -93,7 +92,6 @@ func (ls *lanes) init(s *session) {
 	ls.all = map[laneKey]*lane{ls.publishes.key: ls.publishes}
 }
 
-// flush handles a flush frame. It responds once the selected lanes have sent everything that is queued now.
 func (s *session) flush(f *frame.FromClient) error {
 	if f.Kind != api.KindPush && (f.Node != "" || f.Kind != "" && f.Kind != api.KindPublish) {
 		return usage(`a flush must have the kind "push" and a node, the kind "publish", or neither`)
@@ -127,7 +125,6 @@ func (ls *lanes) afterFlush(flush *frame.FromClient, then func()) {
 	arrive(nil)
 }
 
-// coveredLocked returns the lanes that a flush applies to. A flush of pushes without a node covers all lanes.
 func (ls *lanes) coveredLocked(flush *frame.FromClient) []*lane {
 	if flush.Kind != api.KindPublish && flush.Node == "" {
 		return slices.Collect(maps.Values(ls.all))
@@ -157,7 +154,6 @@ func (ls *lanes) addJob(key laneKey, size int, job func(*lane)) {
 	l.addLocked(item{job: job, size: size})
 }
 
-// addPublish queues a publish that has no options and needs no result.
 func (ls *lanes) addPublish(f *frame.FromClient, number uint64) error {
 	ls.mu.Lock()
 	defer ls.mu.Unlock()
@@ -214,7 +210,6 @@ func (l *lane) addLocked(it item) {
 	l.memory.set(l.bytes)
 }
 
-// Flush starts a lane that is due.
 func (l *lane) Flush() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -243,7 +238,6 @@ func (l *lane) run() {
 	}
 }
 
-// next recycles the finished batch and returns the waiting one. If nothing is waiting, the lane becomes idle.
 func (l *lane) next(done laneBatch) (t laneBatch, ok bool) {
 	const keptItems = 32 << 10
 	clear(done.items)

@@ -18,7 +18,6 @@ const (
 	// stallTimeout is how long a client may transfer no bytes before it counts as stalled.
 	stallTimeout = 30 * time.Second
 
-	// reviewInterval is how often a full largePool looks for stalled clients.
 	reviewInterval = time.Second
 )
 
@@ -73,7 +72,6 @@ func newHolder(p *heartbeat) *holder {
 
 func (h *holder) noteProgress() { h.lastProgress.Store(int64(time.Since(h.began))) }
 
-// stalledFor returns how long the client has held p without transferring bytes.
 func (p *reservation) stalledFor() time.Duration {
 	h := p.holder
 	if h.heartbeat.reader.Load() == awaitsMemory {
@@ -100,7 +98,6 @@ func (r *largePool) used() int {
 	return r.memory.Held()
 }
 
-// take waits for a reservation. It returns nil if ctx is done first.
 func (r *largePool) take(ctx context.Context, h *holder, wanted allocation) *reservation {
 	select {
 	case r.first <- struct{}{}:
@@ -121,7 +118,6 @@ func (r *largePool) take(ctx context.Context, h *holder, wanted allocation) *res
 	}
 }
 
-// takeNow returns a reservation without queueing, or nil if the pool is full.
 func (r *largePool) takeNow(h *holder, wanted allocation) *reservation {
 	r.mu.Lock()
 	defer r.mu.Unlock()

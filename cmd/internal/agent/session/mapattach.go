@@ -82,7 +82,6 @@ func (a *attachment) hold(ctx context.Context, u *mapUse, state api.MapState, en
 	})
 }
 
-// sendEntries runs a list or watch. It returns nil after the last key of a list.
 func (a *attachment) sendEntries(ctx context.Context, u *mapUse) error {
 	for e, err := range u.entries(ctx) {
 		if err == nil {
@@ -105,7 +104,6 @@ func (u *mapUse) entries(ctx context.Context) iter.Seq2[api.MapEntry, error] {
 	return u.Watch(ctx, u.prefix)
 }
 
-// putEntry queues an entry, and waits until flow control allows another.
 func (a *attachment) putEntry(ctx context.Context, u *mapUse, e api.MapEntry) error {
 	if e.Ready {
 		a.send(frame.FromAgent{Type: frame.TypeReady, Ref: a.ref})
