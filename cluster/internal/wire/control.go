@@ -161,7 +161,6 @@ const (
 	NoIndirectRoute = 4 // there is no route to Check.Key
 )
 
-// Append appends the encoding of c.
 func (c Checked) Append(b []byte) []byte {
 	return append(appendAddr(appendShort(b, c.Member), c.SeenAs), c.Outcome)
 }
@@ -266,7 +265,6 @@ type HomeList struct {
 	Seal   []byte // signature over the leaf's key and Signed
 }
 
-// Signed returns the encoded fields that the seal covers.
 func (l HomeList) Signed() []byte {
 	b := binary.BigEndian.AppendUint64(nil, l.Number)
 	return appendHomes(binary.BigEndian.AppendUint32(b, l.Moves), l.Homes)
@@ -298,7 +296,6 @@ type Follow struct {
 	Failed []uint64 // the instances in Sums that the client lists as failed
 }
 
-// Append appends the encoding of f.
 func (f *Follow) Append(b []byte) []byte {
 	if f.Sums == [Buckets]Sum{} {
 		return b
@@ -341,7 +338,6 @@ type Entry struct {
 	Age  time.Duration // time since the instance left or failed
 }
 
-// These are the values of Entry.Down.
 const (
 	DownListed    = 1 // the home lists the instance as left or failed
 	DownForgotten = 2 // the home has removed it from its list

@@ -20,7 +20,6 @@ type Introduction struct {
 	Seal         []byte // the home's signature over the ConnectRequest's token and Signed
 }
 
-// Signed returns the encoded fields that the seal covers.
 func (i Introduction) Signed() []byte {
 	return appendBool(appendAddr(appendAddr(nil, i.Caller), i.Leaf), i.Copies)
 }

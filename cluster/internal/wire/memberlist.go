@@ -100,7 +100,6 @@ func ProbeNumber(packet []byte, kind byte) (number uint32, ok bool) {
 	return uint32(value), ok
 }
 
-// AckPayload returns the payload of a packet's first message if it is an ack, and nil otherwise.
 func AckPayload(packet []byte) []byte {
 	payload, _, _ := firstField(packet, KindAck, "Payload")
 	return payload

@@ -93,7 +93,6 @@ type Departed struct {
 	Certificate []byte         // in DER; set if the record's seal has only the fingerprint
 }
 
-// These are the values of Departed.Status.
 const (
 	DepartedLeft     = 1
 	DepartedFailed   = 2

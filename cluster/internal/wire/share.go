@@ -72,7 +72,6 @@ func AppendChange(list, change []byte) []byte {
 	return append(binary.BigEndian.AppendUint32(list, uint32(len(change))), change...)
 }
 
-// Head returns the encoding of everything before List.
 func (c Changes) Head() []byte {
 	b := appendShort(nil, c.State)
 	b = binary.BigEndian.AppendUint64(b, c.Origin)
@@ -112,7 +111,6 @@ type Ask struct {
 	Summary []byte // empty to request a snapshot
 }
 
-// Head returns the encoding of everything before Summary.
 func (a Ask) Head() []byte {
 	b := binary.BigEndian.AppendUint64(appendShort(nil, a.State), a.From)
 	b = binary.BigEndian.AppendUint32(b, a.Others)
@@ -135,7 +133,6 @@ type Tell struct {
 	Lacking []byte
 }
 
-// These are the values of Tell.Status.
 const (
 	TellSynced    = 1 // the responder has caught up with the cluster
 	TellUnsynced  = 2 // the responder is still catching up, or has been alone
@@ -145,7 +142,6 @@ const (
 	TellMoreToAsk = 6 // the responder is unsynced, and is still joining or knows more writers than the requester
 )
 
-// Head returns the encoding of everything before Lacking.
 func (t Tell) Head() []byte { return binary.BigEndian.AppendUint64([]byte{t.Status}, t.Digest) }
 
 // ParseTell decodes the body of a FrameTell. The result aliases it.
