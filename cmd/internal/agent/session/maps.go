@@ -13,7 +13,6 @@ import (
 	"github.com/parley-mesh/parley/internal/control/frame"
 )
 
-// mapLane is the lane kind that orders the frames for one map.
 const mapLane = "map"
 
 // A mapUse is a validated frame that operates on one map.
@@ -159,7 +158,7 @@ func (s *session) checkValue(key string, value []byte) *api.Fault {
 	return s.fault(api.NewFault(api.CodeTooLarge, "", why, nil), false)
 }
 
-// awaitValueSpace waits until offerValue is likely to succeed. It fails if ctx is done or the session has closed.
+// awaitValueSpace waits until offerValue is likely to succeed.
 func (s *session) awaitValueSpace(ctx context.Context) error {
 	if err := s.out.lockWhenSpace(ctx, messageBacklog); err != nil {
 		return err

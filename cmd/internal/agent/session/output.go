@@ -58,7 +58,6 @@ func (o *output) bufferedLocked() int { return len(o.buf) + len(o.rest) + o.befo
 
 func (o *output) unreadLocked() int { return o.bufferedLocked() + o.parkedBytes + o.largeBytes }
 
-// hasSpaceLocked reports whether fewer than limit bytes are unread, and the Memory allows more.
 func (o *output) hasSpaceLocked(limit int) bool {
 	return o.unreadLocked() < limit && o.memory.allows(o.bufferedLocked()+assuredBytes)
 }
@@ -229,7 +228,6 @@ func (o *output) trimLocked() {
 	}
 }
 
-// run is the writer goroutine. It exits on close or when a write fails.
 func (o *output) run() {
 	for range o.wake {
 		if !o.writeAll() {

@@ -133,8 +133,6 @@ func (l *lane) publish(it *item, body []byte) {
 	}
 }
 
-// failQuiet reports the failure of a quiet message to the client, or if the client has disconnected, records it for
-// logLosses.
 func (s *session) failQuiet(number uint64, err error) {
 	fault := frame.FromAgent{Type: frame.TypeFault, Number: number, Error: s.fault(err, true)}
 	if s.out.lockWhenSpace(s.ctx, readBacklog) == nil {

@@ -19,7 +19,7 @@ import (
 	"github.com/parley-mesh/parley/internal/net/flush"
 )
 
-// session is the state of one client connection: its calls in flight, ordered queues, listeners and output buffer.
+// session is the state of one client connection.
 type session struct {
 	Config
 	ctx  context.Context // cancelled when the connection closes
@@ -30,7 +30,7 @@ type session struct {
 	greeted      bool // the first frame was hello
 	raw          bool
 	forCommand   bool
-	wording      string // see Config.Fault
+	wording      string
 	givesResults bool
 	readsOutputs bool
 	answersPings bool
@@ -50,7 +50,7 @@ type session struct {
 	attachments attachments
 
 	abandoning sync.Once
-	unwritten  map[frame.Ref]int // result of output.abandon
+	unwritten  map[frame.Ref]int
 
 	heartbeat     heartbeat
 	holder        *holder
@@ -211,7 +211,6 @@ func (s *session) dispatch(f *frame.FromClient) error {
 	return nil
 }
 
-// hello responds with welcome. It applies the client's options only if it is the first frame.
 func (s *session) hello(f *frame.FromClient) error {
 	if !s.begun {
 		s.greeted, s.raw, s.forCommand = true, f.Raw && s.conn.CarriesRaw(), f.Wording == frame.WordingCommand
@@ -256,14 +255,12 @@ func (s *session) fault(err error, isMessage bool) *api.Fault {
 	return s.Fault(err, isMessage, s.wording)
 }
 
-// queue adds a frame without a body to the output.
 func (s *session) queue(f frame.FromAgent) {
 	s.out.lock()
 	defer s.out.unlock()
 	s.out.buf = f.Append(s.out.buf)
 }
 
-// send queues and flushes a frame without a body.
 func (s *session) send(f frame.FromAgent) {
 	s.queue(f)
 	s.out.Flush()

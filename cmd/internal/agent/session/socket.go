@@ -9,7 +9,6 @@ import (
 	"github.com/parley-mesh/parley/internal/net/nonblock"
 )
 
-// socketBuffer is the requested size of the socket's send buffer, in bytes. The system may grant less.
 const socketBuffer = 1 << 20
 
 type socketConn struct {

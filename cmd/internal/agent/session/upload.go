@@ -20,8 +20,7 @@ const (
 	quickRate = 256 << 10   // minimum rate of a fast frame, in bytes per second
 )
 
-// quartersFor returns how many quarters of Memory.arriving a frame may fill. The arguments are the bytes received so
-// far and the time that they took.
+// quartersFor returns how many quarters of Memory.arriving a frame may fill.
 func quartersFor(has int, took time.Duration) int {
 	switch {
 	case took > slowTime:
@@ -102,7 +101,7 @@ func (s *session) endUpload() {
 type growth struct {
 	reservation *reservation
 	size, most  int
-	quarters    int                // how many quarters of the pool it may fill
+	quarters    int
 	done        context.CancelFunc // called when the reservation has grown
 }
 
