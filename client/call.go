@@ -10,7 +10,6 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
-// An attempt tries a call once, over the client's current session.
 type attempt func(context.Context, *agentconn.SharedSession) error
 
 // call is like await, but applies the default timeout, and makes Shutdown wait for the attempts.
@@ -94,7 +93,7 @@ type activeCalls struct {
 	changed  await.Notifier
 }
 
-// enter registers a call. If it returns true, the caller must call leave. It returns false after close.
+// If enter returns true, the caller must call leave.
 func (a *activeCalls) enter() bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()

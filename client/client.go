@@ -158,7 +158,6 @@ func stopAll(listeners []*Listener, stop func(*Listener) error) error {
 	return errors.Join(errs...)
 }
 
-// stopCalling rejects new calls, and interrupts the streams and waits.
 func (c *Client) stopCalling() {
 	c.stopAccepting()
 	c.calls.close()

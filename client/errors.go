@@ -101,7 +101,7 @@ type Error struct {
 
 	outcome  string
 	isDenied bool
-	cause    error // for example a context's error; may be nil
+	cause    error
 }
 
 // Error returns the message.
@@ -133,7 +133,6 @@ func errClosed(outcome string) *Error {
 	return newError(api.CodeCanceled, outcome, "the client is closed", ErrClosed)
 }
 
-// interrupted returns the error for a call that failed only because ctx is done.
 func interrupted(ctx context.Context, outcome string) *Error {
 	switch {
 	case context.Cause(ctx) == ErrClosed:
@@ -144,7 +143,6 @@ func interrupted(ctx context.Context, outcome string) *Error {
 	return newError(api.CodeCanceled, outcome, "the call was canceled", await.Cause(ctx))
 }
 
-// publicError converts the error of a call that was made with ctx to an *Error. It returns nil for nil.
 func publicError(ctx context.Context, err error) error {
 	if err == nil {
 		return nil

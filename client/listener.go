@@ -30,7 +30,7 @@ type Listener struct {
 	handler        Handler
 	onLagged       func(missed int)
 
-	idPrefix string // prefix of the message IDs that the client assigns
+	idPrefix string
 	lastID   uint64
 
 	mu sync.Mutex
@@ -102,7 +102,6 @@ func (c *Client) removeListener(l *Listener) {
 	delete(c.listeners, l)
 }
 
-// run keeps the listener registered until it is stopped or the agent rejects it.
 func (l *Listener) run() {
 	defer close(l.done)
 	defer l.client.removeListener(l)
@@ -208,7 +207,6 @@ func (l *Listener) beginAbort() (running int, isFirst bool) {
 	return len(l.running), isFirst
 }
 
-// interruptHandlers cancels the running handlers, and returns the number of messages that the abort has dropped.
 func (l *Listener) interruptHandlers() (dropped int) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -21,7 +21,7 @@ type connection struct {
 	ctx    context.Context // canceled to end the registration
 	hangUp context.CancelFunc
 
-	registered chan struct{}  // closed when the agent has registered the listener
+	registered chan struct{}
 	helpers    sync.WaitGroup // goroutines that exit when ctx is canceled
 }
 
@@ -105,7 +105,6 @@ func (c *connection) close() {
 
 const reasonDisconnected = "the connection to the agent was closed"
 
-// relayStop notifies the agent when the listener drains and when it aborts. It returns when the connection is closed.
 func (c *connection) relayStop() {
 	defer c.hangUp()
 	if !c.reached(c.draining) {
@@ -209,7 +208,6 @@ func (c *connection) lagged(missed int) {
 	}
 }
 
-// cancel cancels a running or queued message whose sender is no longer waiting.
 func (c *connection) cancel(seq uint64, reason string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
