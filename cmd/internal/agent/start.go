@@ -27,8 +27,6 @@ func Start(cfg Config) (*Agent, error) {
 		return nil, err
 	}
 	a, err := open(cfg)
-	// If the name defaulted to a fully qualified host name but the data directory belongs to the short name, use the
-	// short name.
 	short := cfg
 	short.Cluster.Name, _, _ = strings.Cut(cfg.Cluster.Name, ".")
 	if errors.Is(err, outbox.ErrOtherNode) && cfg.HostNamed && short.Cluster.Name != cfg.Cluster.Name {

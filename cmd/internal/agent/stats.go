@@ -35,7 +35,6 @@ func snake(v any) any {
 	return m
 }
 
-// snakeCase turns MaxMessageKB into max_message_kb.
 func snakeCase(s string) string {
 	var b strings.Builder
 	runes := []rune(s)

@@ -21,7 +21,7 @@ type supervisor struct {
 	log      *slog.Logger
 
 	mu    sync.Mutex
-	state string // the last state reported
+	state string
 }
 
 const (
@@ -65,7 +65,6 @@ func statusLine(text string) string { return fmt.Sprintf("STATUS=%.900s", displa
 // one.
 func (s *supervisor) report(state string) bool { return s.reportWith(state, statusLine("")) }
 
-// reportWith is like report, but also sends assignment, an sd_notify variable of the form NAME=VALUE.
 func (s *supervisor) reportWith(state, assignment string) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -91,7 +90,6 @@ func (s *supervisor) reloading(reload func() error) {
 	}
 }
 
-// feedWatchdog runs check three times per watchdog period, and notifies systemd of each success, until ctx is done.
 func (s *supervisor) feedWatchdog(ctx context.Context, check func(context.Context) error) {
 	if s.watchdog == 0 {
 		return

@@ -34,7 +34,7 @@ type TemporaryConfig struct {
 	Cluster  string
 	Key      []byte
 	Security *cluster.Security // nil disables authentication
-	Insecure bool              // as in NodeConfig
+	Insecure bool
 	Profile  cluster.Profile
 	Logger   *slog.Logger
 
@@ -44,7 +44,6 @@ type TemporaryConfig struct {
 	SeedCommand  func(ctx context.Context, command string) ([]byte, error)
 }
 
-// Timeouts of a temporary node.
 const (
 	newTargetTimeout = 500 * time.Millisecond // for the target to appear, without SendOptions.Wait
 	flushTimeout     = 2 * time.Second        // for a best-effort broadcast to be gossiped
@@ -79,7 +78,6 @@ func Dial(ctx context.Context, cfg TemporaryConfig) (*Temporary, error) {
 	return &Temporary{Node: n, seeds: cfg.Seeds}, nil
 }
 
-// locate returns the seeds, and the local addresses to bind and advertise in order to reach them.
 func (cfg TemporaryConfig) locate(ctx context.Context) (seeds []string, bind, advertise string, err error) {
 	if seeds, err = cfg.discover(ctx); err != nil {
 		return nil, "", "", err
@@ -97,11 +95,10 @@ func (cfg TemporaryConfig) locate(ctx context.Context) (seeds []string, bind, ad
 	return seeds, bind, advertise, err
 }
 
-// maxDiscovered is how many addresses of one seed a temporary node tries.
 const maxDiscovered = 8
 
-// discover expands each discovery source among the seeds to at most maxDiscovered addresses. A temporary node needs
-// those addresses in order to choose its own.
+// discover expands the discovery sources among the seeds. A temporary node needs their addresses in order to choose its
+// own.
 func (cfg TemporaryConfig) discover(ctx context.Context) (seeds []string, err error) {
 	for _, seed := range cfg.Seeds {
 		found := []string{seed}
@@ -116,8 +113,7 @@ func (cfg TemporaryConfig) discover(ctx context.Context) (seeds []string, err er
 	return seeds, nil
 }
 
-// localAddr chooses a temporary node's addresses from the first seed that has a route. For a seed on loopback, it
-// binds to loopback. Otherwise it binds to all interfaces and advertises the route's source address.
+// localAddr chooses a temporary node's addresses from the first seed that has a route.
 func localAddr(ctx context.Context, seeds []string) (bind, advertise string, err error) {
 	for _, seed := range seeds {
 		var ip netip.Addr

@@ -115,7 +115,7 @@ func (n *Node) dryRun(ctx context.Context, to api.SendOptions, t *tracer) (membe
 	}
 	candidates := []string{member}
 	if to.Owner == "" {
-		all, _ := n.Cluster.GroupMembers(to.Node) // cannot fail, because the ping found a member
+		all, _ := n.Cluster.GroupMembers(to.Node) // after an error, the member that the ping found is still a candidate
 		candidates = append(candidates, slices.DeleteFunc(slices.Clone(all), func(name string) bool { return name == member })...)
 	}
 	for _, candidate := range candidates {
@@ -130,7 +130,6 @@ func (n *Node) dryRun(ctx context.Context, to api.SendOptions, t *tracer) (membe
 	return "", err
 }
 
-// traceListener asks node whether it would accept a send to the topic, and records that as a step.
 func (n *Node) traceListener(ctx context.Context, node string, to api.SendOptions, t *tracer) error {
 	reply, err := n.Mail.RequestReserved(ctx, node, queryFor(to.Group()), queryBody(api.KindSend, to.Topic, to.Group()))
 	if to.Group() != "" && errors.Is(err, unicast.ErrNoListener) {

@@ -19,7 +19,6 @@ import (
 	"github.com/parley-mesh/parley/netconn"
 )
 
-// dialPort connects to a port of a node or group. Errors are *api.Fault values.
 func (n *Node) dialPort(ctx context.Context, to api.PortTarget) (tunnel.End, error) {
 	backoff := await.Backoff{Min: 50 * time.Millisecond, Max: time.Second}
 	var last *api.Fault

@@ -34,7 +34,6 @@ const (
 	recoveryTime = 10 * time.Second
 )
 
-// Spec describes the command of an event handler.
 type Spec struct {
 	Line    string        // a shell command
 	Timeout time.Duration // limit for one run; 0 means none
@@ -166,8 +165,6 @@ func (h *Handler) update(change func(*api.EventHandlerState)) {
 	change(&h.state)
 }
 
-// runWithDrain calls run with a context that is cancelled when ctx is. If the cause is runner.ErrDrain, the
-// cancellation is delayed by drainTime.
 func runWithDrain(ctx context.Context, run RunFunc, input []byte) error {
 	running, stop := context.WithCancelCause(context.WithoutCancel(ctx))
 	defer stop(nil)
