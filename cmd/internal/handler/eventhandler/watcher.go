@@ -28,7 +28,6 @@ func (p profile) equal(other profile) bool {
 	return p.instance == other.instance && p.addr == other.addr && p.leaf == other.leaf && maps.Equal(p.tags, other.tags)
 }
 
-// follow queues events until they end, and returns the reason.
 func (w *watcher) follow(ctx context.Context, events iter.Seq2[api.Event, error]) error {
 	for e, err := range events {
 		if err != nil {
@@ -69,7 +68,6 @@ func (w *watcher) apply(e api.Event) bool {
 	return false
 }
 
-// resync queues a snapshot of the member list, with one event for each member.
 func (w *watcher) resync(ctx context.Context) error {
 	members, err := w.source.Members(ctx)
 	if err != nil {

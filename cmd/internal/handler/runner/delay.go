@@ -11,7 +11,6 @@ import (
 	"github.com/parley-mesh/parley/internal/text/humantime"
 )
 
-// delayIn returns TIME if the last line of a command's output is "delay=TIME", and otherwise "".
 func delayIn(output string) string {
 	last := output[strings.LastIndexByte(output, '\n')+1:]
 	if text, found := strings.CutPrefix(last, "delay="); found {

@@ -22,11 +22,9 @@ type executor interface {
 	stopped() <-chan struct{}
 	// retire tells the executor that it will receive no more messages.
 	retire()
-	// close shuts the executor down.
 	close() exitInfo
 }
 
-// exitInfo describes how an executor ended.
 type exitInfo struct {
 	used bool   // it started at least one message
 	job  string // the storedID of the message that made it stop, if any

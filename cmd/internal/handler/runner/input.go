@@ -35,7 +35,6 @@ func newInput(probed bool) (*input, error) {
 	return in, nil
 }
 
-// awaitRead waits until the worker has read the probe. It returns false if ctx is done first.
 func (in *input) awaitRead(ctx context.Context) bool {
 	return !in.probed || in.awaitEmpty(ctx)
 }

@@ -11,8 +11,7 @@ import (
 	"github.com/parley-mesh/parley/internal/await"
 )
 
-// awaitEmpty polls until the pipe is empty, because there is no event for that. It returns false if ctx is done
-// first.
+// awaitEmpty polls because there is no event for an empty pipe.
 func (in *input) awaitEmpty(ctx context.Context) bool {
 	pause := await.Backoff{Min: time.Millisecond, Max: 50 * time.Millisecond}
 	for pause.Sleep(ctx) {

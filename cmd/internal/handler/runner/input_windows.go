@@ -2,7 +2,6 @@ package runner
 
 import "context"
 
-// awaitEmpty waits until the pipe is empty, and returns false if ctx ends first.
 func (in *input) awaitEmpty(ctx context.Context) bool {
 	empty := make(chan struct{})
 	in.tasks.Go(func() { // exits when the read end is closed, at the latest

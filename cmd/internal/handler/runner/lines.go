@@ -7,7 +7,6 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/handler/shell"
 )
 
-// maxLogLine is the length at which a line of a command's log is split, in bytes.
 const maxLogLine = 1024
 
 // lineWriter calls emit with each line that is not blank. It splits lines that are longer than limit bytes.
@@ -37,7 +36,6 @@ func (w *lineWriter) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// flush emits the buffered line, even if it has no newline.
 func (w *lineWriter) flush() {
 	line := bytes.TrimRight(bytes.TrimPrefix(w.line, []byte("\ufeff")), " \t\r\n")
 	if len(line) > 0 {

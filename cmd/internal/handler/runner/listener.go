@@ -319,8 +319,7 @@ func (l *listener) answerFor(m api.Message, reply []byte, err error) api.Answer 
 	return a
 }
 
-// answer sends the result of a message to the agent, retrying until it succeeds or the stream ends. The message keeps
-// its slot until then.
+// answer retries until it succeeds or the stream ends. The message keeps its slot until then.
 func (l *listener) answer(ctx context.Context, seq uint64, a api.Answer) {
 	if ctx.Err() != nil {
 		return // the stream has ended, and the agent has failed the message
@@ -331,8 +330,8 @@ func (l *listener) answer(ctx context.Context, seq uint64, a api.Answer) {
 	l.retry(ctx, "the reply", func(ctx context.Context) error { return l.send(ctx, seq, a) })
 }
 
-// send sends an answer to the agent. It reports the pool's state first, so that the agent does not refill the slot of a
-// worker that has exited.
+// send reports the pool's state before the answer, so that the agent does not refill the slot of a worker that has
+// exited.
 func (l *listener) send(ctx context.Context, seq uint64, a api.Answer) error {
 	if err := l.report(ctx); err != nil && a.Verdict == api.Returned {
 		return err

@@ -12,7 +12,6 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
-// maxReportedLine bounds the command line in a report, in bytes.
 const maxReportedLine = 4 << 10
 
 // pool keeps a command running, as one unit per worker process or a single unit for a spawner. An update starts a new
@@ -21,7 +20,7 @@ type pool struct {
 	cfg     Config
 	start   startFunc
 	output  *lineLimiter
-	changed await.Notifier // notified after each change
+	changed await.Notifier
 
 	ctx   context.Context // canceled by close
 	stop  context.CancelFunc
@@ -195,7 +194,6 @@ func (p *pool) takeLocked() (s slot, ok bool) {
 	return slot{}, false
 }
 
-// awaitSlot is like take, but waits for a slot until ctx or sender is done.
 func (p *pool) awaitSlot(ctx, sender context.Context) (s slot, ok bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -225,7 +223,6 @@ func (p *pool) run(ctx context.Context, s slot, j job) ([]byte, error) {
 // release frees a slot that was not used.
 func (p *pool) release(s slot) { p.change(func() { s.unit.running-- }) }
 
-// describeCommand returns a state with only the configured fields set.
 func (p *pool) describeCommand() api.CommandState {
 	p.mu.Lock()
 	defer p.mu.Unlock()
