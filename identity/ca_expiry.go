@@ -20,7 +20,6 @@ func (s *state) authorityEnd(leaf *x509.Certificate) (end time.Time) {
 	return end
 }
 
-// explainInvalid returns a clearer error if x509 rejected leaf because its CA has expired. Otherwise it returns err.
 func (s *state) explainInvalid(leaf *x509.Certificate, now time.Time, err error) error {
 	if invalid, ok := err.(x509.CertificateInvalidError); !ok || invalid.Reason != x509.Expired {
 		return err

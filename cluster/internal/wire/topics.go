@@ -60,7 +60,6 @@ func (d Declaration) Append(b []byte) []byte {
 	return appendTexts(b, d.Topics)
 }
 
-// ParseDeclaration decodes a Declaration, and rejects one that exceeds the limits of package wiring.
 func ParseDeclaration(b []byte) (Declaration, error) {
 	r := &reader{b: b}
 	d := Declaration{Node: r.topicInstance(), Version: r.number(8), IsOpaque: r.number(1) == 1, Lease: r.millis(), Revision: r.number(8)}
@@ -136,7 +135,6 @@ type FindResult struct {
 	Missing    []string // the homes and members whose declarations may be missing
 }
 
-// Append appends the encoding of f.
 func (f FindResult) Append(b []byte) []byte {
 	b = appendMillis(appendBool(binary.BigEndian.AppendUint64(b, f.Number), f.IsLast), f.Lease)
 	b = appendCount(b, len(f.Publishers))
@@ -211,7 +209,6 @@ func appendTexts(b []byte, texts []string) []byte {
 	return b
 }
 
-// topicPattern reads a pattern or a topic, and adds its length to listBytes, the running size of the list.
 func (r *reader) topicPattern(listBytes *int) string {
 	p := string(r.sized(1))
 	*listBytes += len(p)

@@ -56,7 +56,6 @@ func RandomID() uint64 {
 	return max(1, binary.BigEndian.Uint64(b[:]))
 }
 
-// Sized returns b as a sized field.
 func Sized(b []byte) []byte { return append(binary.BigEndian.AppendUint16(nil, uint16(len(b))), b...) }
 
 // CutSized returns the sized field at the start of b, and the bytes after it. Both results are nil if b is too short.
@@ -74,7 +73,6 @@ type Request struct {
 	Body   []byte
 }
 
-// Signed returns the parts that the seal covers.
 func (q Request) Signed() [][]byte {
 	return [][]byte{binary.BigEndian.AppendUint64([]byte{q.Kind}, q.Number), q.Body}
 }

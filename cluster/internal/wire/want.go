@@ -48,8 +48,7 @@ func CountSearches(selectors iter.Seq[Selector]) (count int) {
 }
 
 const (
-	// MaxSelectors limits the number of selectors per client. MaxSearches limits how many of them may be searches
-	// (see Selector.IsSearch).
+	// MaxSelectors limits the number of selectors per client. MaxSearches limits how many of them may be searches.
 	MaxSelectors = 2048
 	MaxSearches  = 256
 
