@@ -129,7 +129,6 @@ func (j *storedJobs) orphans() (n int) {
 	return n
 }
 
-// cancelOrphans cancels the jobs whose answers cannot reach the agent.
 func (l *Listener) cancelOrphans(reason string) {
 	l.mu.Lock()
 	canceled := 0

@@ -45,7 +45,7 @@ const (
 	markTask             // answered once all earlier messages have been handled
 )
 
-// A task is one unit of work that a listener runs in a slot. Listener.mu guards its mutable fields.
+// Listener.mu guards the mutable fields of a task.
 type task struct {
 	kind taskKind
 	conn *connection // the connection that expects the answer; nil once it has closed
@@ -100,7 +100,6 @@ func (l *Listener) enqueueLocked(t *task) {
 	l.startWorkerLocked()
 }
 
-// dropLocked counts a task that will not run because of an abort, and returns its message to the agent.
 func (l *Listener) dropLocked(t *task) {
 	switch t.kind {
 	case messageTask:
@@ -118,7 +117,6 @@ func (l *Listener) dequeueLocked(remove func(*task) bool) {
 	l.changed.Notify()
 }
 
-// isAboutToStartLocked reports whether the queued task at index has a free slot, and no onLagged call ahead of it.
 func (l *Listener) isAboutToStartLocked(index int) bool {
 	isGap := func(t *task) bool { return t.kind == gapTask }
 	return len(l.running)+index < l.opts.Slots && !l.isReportingGap && !slices.ContainsFunc(l.queue[:index], isGap)
@@ -228,7 +226,7 @@ func (l *Listener) handle(t *task) {
 	reply, err = l.handler(t.ctx, t.message)
 }
 
-// largeReply is the size in bytes above which a reply waits for capacity on the connection.
+// A reply of more than largeReply bytes waits for capacity on the connection.
 const largeReply = 16 << 10
 
 // finish answers the message of a handler that has returned. It reports whether the handler has exceeded its timeout
@@ -259,7 +257,6 @@ func (l *Listener) finish(t *task, a api.Answer) (isOverdue bool) {
 	return a.Err != "" && t.becomesOverdue(time.Now())
 }
 
-// panicError logs the result of recover and returns it as an error. It returns nil if there was no panic.
 func (l *Listener) panicError(recovered any) error {
 	if recovered == nil {
 		return nil

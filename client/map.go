@@ -129,7 +129,6 @@ type watch[V any] struct {
 	known  map[string]bool // the keys yielded so far; true once the current connection has confirmed the key
 }
 
-// connect yields the changes of one connection.
 func (w *watch[V]) connect(ctx context.Context, started func(), yield func(Change[V]) bool) error {
 	remote := w.m.remote(defaultTimeout)
 	remote.OnState = func(state api.MapState) {
@@ -156,7 +155,6 @@ func (w *watch[V]) connect(ctx context.Context, started func(), yield func(Chang
 	return api.Stopping("", nil) // the agent ends a watch only when it shuts down
 }
 
-// changes converts an entry from the agent into the changes to yield, and updates w.known.
 func (w *watch[V]) changes(e api.MapEntry) (changes []Change[V]) {
 	switch {
 	case e.Ready:

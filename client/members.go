@@ -87,7 +87,6 @@ func (c *Client) Events(ctx context.Context) iter.Seq2[Event, error] {
 	}
 }
 
-// events yields the events of one connection.
 func (c *Client) events(ctx context.Context, started func(), yield func(Event) bool) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()

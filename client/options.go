@@ -22,7 +22,6 @@ type outgoing struct {
 	query      *api.Query // receives the options of RequestAll; nil for other calls
 }
 
-// option returns a CallOption that cannot be invalid.
 func option(set func(*outgoing)) CallOption {
 	return CallOption{func(m *outgoing) error {
 		set(m)
@@ -130,7 +129,6 @@ func Once() CallOption { return option(func(m *outgoing) { m.Once = true }) }
 // Force makes Put store the message even if its topic looks like a misspelling of a topic that has a listener.
 func Force() CallOption { return option(func(m *outgoing) { m.Force = true }) }
 
-// prepare applies opts to m and validates the result. The error is an *api.Fault.
 func (m *outgoing) prepare(opts []CallOption) error {
 	if err := m.apply(opts); err != nil {
 		return m.rejected(err)

@@ -67,7 +67,6 @@ func (c *Client) RequestAll(ctx context.Context, target, topic string, body []by
 	}
 }
 
-// newQuery applies opts and validates the result. The error is an *api.Fault.
 func (c *Client) newQuery(target, topic string, body []byte, opts []CallOption) (api.Query, error) {
 	m := newOutgoing(api.KindRequest, "", topic, body)
 	m.query = &api.Query{Timeout: c.timeout}
