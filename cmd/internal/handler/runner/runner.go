@@ -41,8 +41,7 @@ type Config struct {
 	Flush func() error
 }
 
-// Runner is one listener or subscriber, as described by a [Spec]. It reads messages from a [Source], runs the handler
-// for each, and sends the result back.
+// Runner is one listener or subscriber, as described by a [Spec].
 type Runner struct {
 	cfg        Config
 	scope      Scope

@@ -36,7 +36,6 @@ func (s Scope) String() string {
 	return strings.Join(topics, ", ") + s.InGroups()
 }
 
-// InGroups returns a suffix such as " in @workers", or "" if there are no groups.
 func (s Scope) InGroups() string {
 	switch {
 	case len(s.Groups) == 0:
@@ -55,7 +54,6 @@ type Command struct {
 	AnswerTimeout time.Duration // how long a worker may take to answer after the sender has given up
 }
 
-// Defaults and limits of a Command.
 const (
 	DefaultTimeout       = time.Hour
 	DefaultAnswerTimeout = 8 * time.Second

@@ -10,7 +10,7 @@ import (
 	"github.com/parley-mesh/parley/internal/await"
 )
 
-// The restart backoff doubles from minBackoff to maxBackoff. It is reset when a command stays up for maxBackoff.
+// The restart backoff is reset when a command stays up for maxBackoff.
 const (
 	minBackoff = 100 * time.Millisecond
 	maxBackoff = 30 * time.Second
@@ -82,7 +82,6 @@ func (p *pool) supervise(ctx context.Context, u *unit) {
 	}
 }
 
-// serveOnce starts the command and serves with it until it stops or ctx is done.
 func (p *pool) serveOnce(ctx context.Context, u *unit, mode startMode) outcome {
 	e, err := p.start(ctx, u.command, mode.probed)
 	if err != nil {
@@ -128,7 +127,6 @@ func (p *pool) serveOnce(ctx context.Context, u *unit, mode startMode) outcome {
 	return o
 }
 
-// outlasts reports whether e keeps running for d. It returns false early if e stops or ctx is done.
 func outlasts(ctx context.Context, e executor, d time.Duration) bool {
 	select {
 	case <-time.After(d):

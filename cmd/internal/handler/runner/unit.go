@@ -16,8 +16,8 @@ type unit struct {
 
 	state    state
 	executor executor // set while the command is ready for messages
-	running  int      // number of messages in progress
-	failures int      // consecutive failures
+	running  int
+	failures int // consecutive failures
 }
 
 // state combines what a unit is doing with whether its command has come up, which means that it has handled a message

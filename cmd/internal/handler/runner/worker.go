@@ -34,15 +34,15 @@ type worker struct {
 
 	awaited    atomic.Pointer[string] // id of the unanswered message
 	answers    chan answer            // holds the answer to that message
-	muted      atomic.Bool            // suppresses logging of the worker's output
-	cancelled  atomic.Bool            // stopped to cancel a message, which is not a failure
+	muted      atomic.Bool
+	cancelled  atomic.Bool // stopped to cancel a message, which is not a failure
 	retiring   chan struct{}
 	retireOnce sync.Once
 
 	mu       sync.Mutex // held by run
 	ready    bool
-	used     bool   // the worker has read a message
-	answered bool   // the worker has answered a message
+	used     bool // the worker has read a message
+	answered bool
 	fatalJob string // storedID of the message that was read but not answered
 
 	ended chan struct{}
@@ -51,8 +51,6 @@ type worker struct {
 
 var errExited = errors.New("the worker exited (exit status 0)")
 
-// startWorker starts the process. If probe is true, the worker is ready once it reads its input; otherwise it is
-// ready immediately.
 func startWorker(c Command, env []string, probe bool, log, warn func(string)) (*worker, error) {
 	in, err := newInput(probe)
 	if err != nil {
@@ -202,8 +200,6 @@ func (w *worker) awaitAnswer(ctx, sender context.Context) (a answer, answered bo
 	}
 }
 
-// close shuts the worker down by closing its input. It sends SIGTERM if the worker is still starting or does not exit
-// within workerExit.
 func (w *worker) close() exitInfo {
 	stoppedItself := w.life.Err() != nil
 	w.mu.Lock() // run returns promptly once the worker is stopped

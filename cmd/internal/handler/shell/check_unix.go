@@ -92,8 +92,6 @@ func checkProgram(path string) error {
 // shebang matches the first line of a script, and captures either the argument of env or the interpreter's path.
 var shebang = regexp.MustCompile(`^#![ \t]*(?:/usr/bin/env[ \t]+(\w[\w.+-]*)[ \t]*|(/[\w./+-]+)(?:[ \t].*)?)\n`)
 
-// missingInterpreter returns the interpreter named in head, the start of a script, if it does not exist. Otherwise it
-// returns "".
 func missingInterpreter(head []byte) string {
 	match := shebang.FindStringSubmatch(string(head))
 	if match == nil {

@@ -16,7 +16,6 @@ const (
 	cmdDelimiters = `(),;=`    // like white space, these can end the condition of an "if"
 )
 
-// checkExpansions rejects a line that expands a variable from env whose value cmd.exe would interpret as syntax.
 func checkExpansions(line string, env []string) error {
 	for _, e := range expansionsIn(line) {
 		for _, variable := range env {
