@@ -34,7 +34,6 @@ func issuerID(cert *x509.Certificate) []byte {
 	return sum[:issuerBytes]
 }
 
-// pack returns the compact form of this node's certificate.
 func (s *state) pack() ([]byte, error) {
 	if nodeCert, err := charter.NodeCertOf(s.leaf); err == nil {
 		return packNodeCert(nodeCert), nil

@@ -13,8 +13,6 @@ import (
 	"github.com/parley-mesh/parley/internal/storage/fsutil"
 )
 
-// This file contains the deprecated API.
-
 // Replace writes a file atomically. Readers see either the old or the new contents, even after a crash.
 //
 // Deprecated:

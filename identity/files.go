@@ -28,7 +28,6 @@ const (
 
 const maxFile = 1 * fsutil.MiB
 
-// read returns the contents of a file. If optional is set, a missing file yields nil without an error.
 func read(dir, name string, optional bool) ([]byte, error) {
 	path := filepath.Join(dir, name)
 	b, err := fsutil.ReadRegular(path, maxFile)

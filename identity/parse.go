@@ -85,7 +85,6 @@ func decodeKey(b []byte) (any, error) {
 	return nil, notPEM("private key", b)
 }
 
-// notPEM returns an error that describes what a file contains instead of the wanted PEM block.
 func notPEM(wanted string, b []byte) error {
 	found := `has no "-----BEGIN" line`
 	switch block, _ := pem.Decode(b); {
@@ -103,7 +102,7 @@ func notPEM(wanted string, b []byte) error {
 	return fmt.Errorf("no %s in PEM format: the file %s", wanted, found)
 }
 
-// isSupportedKey reports whether a public key is Ed25519 or ECDSA P-256, whose signatures are small and fast enough.
+// isSupportedKey accepts the key types whose signatures are small and fast enough.
 func isSupportedKey(public any) bool {
 	switch k := public.(type) {
 	case ed25519.PublicKey:

@@ -28,9 +28,9 @@ const home = "home"
 // uses. Rules are unordered. A message is denied unless some rule allows it, or the policy is open (see isOpen).
 type policy struct {
 	rules  []rule
-	offers []rule // see MayOffer
-	groups []rule // see MayEnter
-	homes  []rule // see MayBeHome
+	offers []rule
+	groups []rule
+	homes  []rule
 
 	// These rules are inferred from malformed lines; see policy_mistakes.go.
 	guessedOffers []rule
@@ -38,7 +38,7 @@ type policy struct {
 	guessedHomes  []rule
 	warnings      []Warning
 
-	excesses []excess // see policy_excess.go
+	excesses []excess
 }
 
 type rule struct {
@@ -178,7 +178,6 @@ func (p *policy) isOpen() bool {
 	return len(p.rules) == 0 && len(p.offers)+len(p.groups)+len(p.homes) > 0
 }
 
-// isEmpty reports whether the policy has no rule at all, and therefore rejects every message.
 func (p *policy) isEmpty() bool { return len(p.rules) == 0 && !p.isOpen() }
 
 // MayOffer reports whether p may offer name as an SP service, a listener or a port. If the policy has offer
@@ -212,8 +211,7 @@ func (p *policy) mayBeHome(peer *Peer) bool {
 	return mayClaim(peer, "", p.homes, p.guessedHomes) // home rules always have the name *, which matches ""
 }
 
-// mayClaim reports whether peer may use name, which it may if it matches a rule for name or if there is no such rule.
-// Only the first list with a rule for name is consulted.
+// mayClaim consults only the first list that has a rule for name.
 func mayClaim(peer *Peer, name string, lists ...[]rule) bool {
 	for _, rules := range lists {
 		reserved := false
