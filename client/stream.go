@@ -32,7 +32,6 @@ func keepStreaming(ctx context.Context, log *slog.Logger, stream func(started fu
 	})
 }
 
-// isPermanent reports whether reopening a stream would fail with err again.
 func isPermanent(err error) bool {
 	f, ok := errors.AsType[*api.Fault](err)
 	return ok && slices.Contains([]api.Code{api.CodeUsage, api.CodeForbidden, api.CodeRefused, api.CodeNoMap}, f.Code)

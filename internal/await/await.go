@@ -60,7 +60,6 @@ type Backoff struct{ Min, Max, delay time.Duration }
 // Delay returns the current delay without jitter, which is the most that the next call to Next can return.
 func (b *Backoff) Delay() time.Duration { return min(max(b.Min, b.delay), b.Max) }
 
-// Next returns the next delay, and doubles the one after it.
 func (b *Backoff) Next() time.Duration {
 	d := b.Delay()
 	b.delay = d + min(d, b.Max-d)
@@ -76,7 +75,6 @@ func (b Backoff) After(earlier int) time.Duration {
 	return b.Next()
 }
 
-// Reset restarts the delays at Min.
 func (b *Backoff) Reset() { b.delay = 0 }
 
 func (b *Backoff) Sleep(ctx context.Context) bool { return Sleep(ctx, b.Next()) }

@@ -24,14 +24,13 @@ type Claim struct {
 	size      int
 }
 
-// IsGranted reports whether the claim holds its bytes. c may be nil.
+// IsGranted may be called on a nil Claim.
 func (c *Claim) IsGranted() bool { return c != nil && IsClosed(c.Granted) }
 
 func NewByteSemaphore(limit int) *ByteSemaphore { return &ByteSemaphore{limit: limit} }
 
 func (s *ByteSemaphore) Limit() int { return s.limit }
 
-// Waiting returns the number of requests that are not granted yet.
 func (s *ByteSemaphore) Waiting() int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -53,7 +52,6 @@ func (s *ByteSemaphore) Acquire(n int, stop1, stop2 <-chan struct{}) bool {
 	return !s.withdraw(c)
 }
 
-// TryAcquire takes n bytes if that is possible without waiting.
 func (s *ByteSemaphore) TryAcquire(n int) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -63,7 +61,6 @@ func (s *ByteSemaphore) TryAcquire(n int) bool {
 // Take takes n bytes immediately, even if that exceeds the limit.
 func (s *ByteSemaphore) Take(n int) { s.Release(-n) }
 
-// Release returns n bytes.
 func (s *ByteSemaphore) Release(n int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

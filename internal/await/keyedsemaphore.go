@@ -12,7 +12,7 @@ type KeyedSemaphore[K comparable] struct {
 	queues map[K]*keyQueue
 }
 
-// keyQueue is the semaphore for one key. It is discarded when it becomes unused or fails.
+// A keyQueue is discarded when it becomes unused or fails.
 type keyQueue struct {
 	slots  chan struct{} // one element for each holder
 	users  int           // holders and waiters; guarded by KeyedSemaphore.mu

@@ -32,7 +32,6 @@ type Once struct {
 	done bool
 }
 
-// Do calls f if this is the first call. Other calls wait until f has returned.
 func (o *Once) Do(f func()) {
 	o.mu.Lock()
 	defer o.mu.Unlock()

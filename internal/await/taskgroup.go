@@ -32,10 +32,8 @@ func (g *TaskGroup) Enter() bool {
 	return true
 }
 
-// Leave marks the work that Enter registered as finished.
 func (g *TaskGroup) Leave() { g.wg.Done() }
 
-// Close makes Start and Enter fail from now on.
 func (g *TaskGroup) Close() {
 	g.mu.Lock()
 	defer g.mu.Unlock()

@@ -83,7 +83,7 @@ func (a *attachment) run(ctx context.Context, yield func(api.ListenerEvent) bool
 	}
 }
 
-// event converts a frame to an event. The event's Type is empty if the frame produces none.
+// event returns an event with an empty Type if the frame produces none.
 func (a *attachment) event(f *frame.FromAgent) (ev api.ListenerEvent, err error) {
 	switch f.Type {
 	case frame.TypeAttached:

@@ -56,7 +56,6 @@ var _ api.Agent = (*Client)(nil)
 
 func (c *Client) Path() string { return c.path() }
 
-// Close drops idle connections.
 func (c *Client) Close() { c.http.CloseIdleConnections() }
 
 // WaitGone waits until the agent has released its socket, so that another agent can use it. It returns a *Fault if
@@ -124,7 +123,6 @@ func (c *Client) Revocations(ctx context.Context, p api.Publication) (api.Public
 	return PostJSON[api.PublicationReport](ctx, c, api.PathRevocations, p)
 }
 
-// Events yields cluster events until ctx is done.
 func (c *Client) Events(ctx context.Context) iter.Seq2[api.Event, error] {
 	return StreamOf[api.Event](ctx, c, http.MethodGet, api.PathEvents, nil)
 }
@@ -134,7 +132,6 @@ func (c *Client) OpenEvents(ctx context.Context) (iter.Seq2[api.Event, error], e
 	return openStream[api.Event](ctx, c, http.MethodGet, api.PathEvents, nil)
 }
 
-// Providers yields the nodes that offer service, until ctx is done.
 func (c *Client) Providers(ctx context.Context, service string) iter.Seq2[api.Providers, error] {
 	return StreamOf[api.Providers](ctx, c, http.MethodGet, api.PathProviders, url.Values{api.ParamService: {service}})
 }
@@ -157,7 +154,6 @@ func (c *Client) Groups(ctx context.Context, group string) ([]api.GroupMember, e
 	return PostJSON[[]api.GroupMember](ctx, c, api.PathGroups, group)
 }
 
-// Subscribe yields the events of a subscription until ctx is done.
 func (c *Client) Subscribe(ctx context.Context, opts api.ListenOptions) iter.Seq2[api.ListenerEvent, error] {
 	return c.events(ctx, api.PathSubscribe, opts)
 }

@@ -21,11 +21,9 @@ import (
 // ErrOldAgent is the cause of a fault for a call that the agent's release does not support.
 var ErrOldAgent = errors.New("the agent runs an older release")
 
-// ErrNoSessions means that the agent's release does not support the client protocol.
 var ErrNoSessions = errors.New("the agent runs an older release, which does not support sessions")
 
-// explainOldAgent replaces an "unknown route" fault with one that names the missing feature, given by lacks. It returns
-// any other error unchanged.
+// explainOldAgent replaces an "unknown route" fault with one that names the missing feature, given by lacks.
 func (c *Client) explainOldAgent(err error, outcome, lacks string) error {
 	if !isUnknownRoute(err) {
 		return err
@@ -44,7 +42,6 @@ func (c *Client) dropCommandAdvice(f *api.Fault) *api.Fault {
 	return f
 }
 
-// jobOptions lists the job options for an error message, in command-line or Go syntax.
 func (c *Client) jobOptions() string {
 	words := api.CommandLine
 	if c.language == api.LanguageGo {

@@ -19,7 +19,6 @@ type heldBody struct {
 	withdrawn bool
 }
 
-// holdBody makes req wait for the agent's request before it sends body.
 func holdBody(req *http.Request, body []byte) *heldBody {
 	b := new(heldBody)
 	req.Header.Set("Expect", "100-continue")
