@@ -26,14 +26,12 @@ func (p *policy) excessWarnings(source string) (warnings []Warning) {
 	return warnings
 }
 
-// noteExcess records that a line allows too much, unless detail is "".
 func (p *policy) noteExcess(line int, detail string) {
 	if detail != "" && len(p.excesses) < maxWarnings {
 		p.excesses = append(p.excesses, excess{line, detail})
 	}
 }
 
-// reviewExcess records the most specific explanation of why a rule allows too much, if it does.
 func (p *policy) reviewExcess(line int, r rule) {
 	if len(p.excesses) == maxWarnings {
 		return

@@ -43,7 +43,6 @@ func (p *policy) review(line int, r rule, comment bool) {
 	p.reviewStrayHome(line, r)
 }
 
-// reviewNames guesses what the misspelled names in an enter or offer rule mean, and reserves those names.
 func (p *policy) reviewNames(line int, r rule, kind string) {
 	words := r.topics
 	r.topics = nil
@@ -66,7 +65,6 @@ func (p *policy) reviewNames(line int, r rule, kind string) {
 	p.guess(kind, r)
 }
 
-// reviewTopics warns about topics that are valid but probably unintended.
 func (p *policy) reviewTopics(line int, r rule) {
 	if first := r.topics[0]; r.kinds != nil && len(r.topics) > 1 && isKindList(first) && !isRestriction(first) {
 		p.warn(line, "has a kind where a topic is expected", "%.80q is read as a topic; separate kinds with commas, or write a topic of that name last", first)
@@ -175,7 +173,6 @@ func withoutRole(name string) string {
 	return name
 }
 
-// guessNames returns patterns for all the names that a malformed word may mean.
 func guessNames(word string) (patterns []string) {
 	var key string // "role=" in role=web,db
 	for item := range strings.FieldsFuncSeq(word, func(c rune) bool { return strings.ContainsRune(policysyntax.Separators, c) }) {

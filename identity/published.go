@@ -114,7 +114,6 @@ func algorithmOf(key crypto.PublicKey) x509.SignatureAlgorithm {
 	return x509.PureEd25519
 }
 
-// openList verifies an encoded list, and returns it with the hash of its CA's key.
 func openList(raw []byte, cluster string, authorities []*x509.Certificate) (key [sha256.Size]byte, list signedList, err error) {
 	if len(raw) < publishedHead+2 || raw[0] != publishedVersion {
 		return key, list, errors.New("the revocation list is damaged, or uses a newer format")

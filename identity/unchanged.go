@@ -42,8 +42,7 @@ func (id *Identity) currentInputs() inputs {
 	return inputs{id.current.Load(), id.period.current(time.Now()), [sha256.Size]byte(h.Sum(nil))}
 }
 
-// reloadIfChangedLocked calls reload, unless the inputs are the same as for the last successful one. id.reloading is
-// held.
+// reloadIfChangedLocked requires id.reloading.
 func (id *Identity) reloadIfChangedLocked() error {
 	before := id.currentInputs()
 	if before.state != nil && before == id.reloaded {

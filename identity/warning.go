@@ -35,8 +35,6 @@ func (id *Identity) Warnings() []Warning {
 	return all
 }
 
-// misnamed returns a warning if a missing file is a dangling link, or exists under a similar name: in another case, or
-// with the suffix .txt or .new.
 func misnamed(dir, name string) []Warning {
 	if target, err := os.Readlink(filepath.Join(dir, name)); err == nil {
 		return []Warning{{

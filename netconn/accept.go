@@ -81,8 +81,7 @@ func (n *Network) serveHandshake(socket net.Conn) {
 	l.settle(c, stop() && err == nil)
 }
 
-// noteFailedHandshake logs and counts a failed handshake. It ignores a dialer that hung up, which is normal when
-// another route won the race.
+// noteFailedHandshake ignores a dialer that hung up, which is normal when another route won the race.
 func (n *Network) noteFailedHandshake(ctx context.Context, socket net.Conn, err error) {
 	switch {
 	case n.ctx.Err() != nil:
@@ -164,7 +163,6 @@ func (n *Network) mayDial(peer *identity.Peer, listener string) bool {
 	return peer == nil || peer.Name == n.node.Name() || n.restrictionOf(listener) != nil || n.identity.Allows(peer, "dial", listener)
 }
 
-// listenersFor returns the sorted names of the listeners that peer may dial.
 func (n *Network) listenersFor(peer *identity.Peer) []string {
 	n.mu.Lock()
 	names := slices.Sorted(maps.Keys(n.listeners))
