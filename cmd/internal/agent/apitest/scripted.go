@@ -1,5 +1,5 @@
-// Package apitest supports tests of the agent's API. [Scripted] is a fake agent for the tests of packages client and
-// server, and [OptionCases] returns the message options that every entry point is tested with.
+// Package apitest supports tests of the agent's API. [Scripted] is a fake agent, and [OptionCases] returns the message
+// options that every entry point is tested with.
 package apitest
 
 import (

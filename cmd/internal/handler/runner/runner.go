@@ -1,9 +1,9 @@
 // Package runner runs and supervises the handler processes of "parley listen", "parley subscribe" and [[handler]].
 //
-// A [Runner] attaches to an agent as one listener or subscriber, either in the same process or through package client.
-// It passes each message to a pool of processes, which package shell starts. It reports the pool's free capacity to the
-// agent, so a worker that is starting or being replaced receives no messages. A message that no process has read goes
-// back to the agent. Without a command, a Runner only prints messages.
+// A [Runner] attaches to an agent as one listener or subscriber, either in the same process or through package
+// agentconn. It passes each message to a pool of processes, which package shell starts. It reports the pool's free
+// capacity to the agent, so a worker that is starting or being replaced receives no messages. A message that no process
+// has read goes back to the agent. Without a command, a Runner only prints messages.
 package runner
 
 import (

@@ -55,7 +55,6 @@ func ReapOrphans() {
 	}()
 }
 
-// reapOrphan reaps the first zombie if it is an orphan, and reports whether it did.
 func reapOrphan() bool {
 	children.starting.Lock()
 	defer children.starting.Unlock()

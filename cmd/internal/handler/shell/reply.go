@@ -96,7 +96,6 @@ func (b *limitedBuffer) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// TailBytes is the number of bytes that a Tail keeps.
 const TailBytes = 1024
 
 // Tail is a writer that keeps only the end of its input, where programs usually state the cause of a failure. The

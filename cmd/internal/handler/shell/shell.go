@@ -25,7 +25,6 @@ import (
 // KillAfter is how long a command has to exit after SIGTERM.
 const KillAfter = 5 * time.Second
 
-// Command is a command line with its environment and standard streams.
 type Command struct {
 	Line string
 	Env  []string // added to this process's environment, from which invitations are removed

@@ -15,7 +15,6 @@ import (
 	"github.com/parley-mesh/parley/internal/storage/fsutil"
 )
 
-// Limits of partial files.
 const (
 	partRetention     = 7 * 24 * time.Hour // measured from the last write
 	fullDiskRetention = time.Hour          // replaces partRetention after a write has failed
@@ -67,8 +66,6 @@ func (r *Receiver) claim(ctx context.Context, cancel context.CancelCauseFunc, pa
 	}
 }
 
-// discard closes a partial file after err. It removes one that is corrupt, could not be written,
-// or is smaller than minPartSize.
 func (r *Receiver) discard(w fsutil.File, part string, err error) {
 	info, statErr := w.Stat() // use Stat, because the write offset can be less than the size
 	_ = w.Close()
@@ -118,7 +115,6 @@ func (r *Receiver) sweepNow(age time.Duration) {
 	}
 }
 
-// removeOld removes a partial file unless it is in use or was written within age.
 func (r *Receiver) removeOld(part string, age time.Duration) (size int64, removed bool) {
 	r.mu.Lock() // prevents a concurrent claim
 	defer r.mu.Unlock()

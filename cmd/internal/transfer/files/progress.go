@@ -16,7 +16,6 @@ type Progress struct {
 	Nodes int // the total number of nodes that receive the file
 	Report
 
-	// Idle is the time since the transfer last made progress.
 	Idle time.Duration
 	// Unconfirmed is true if the receiver runs an older release that sends no Reports. Bytes then counts what the
 	// local agent has accepted, which can be 2 MiB ahead of the receiver.
@@ -44,7 +43,7 @@ type tracker struct {
 	advanced time.Time // when furthest last grew
 	began    time.Time // when the attempt started, or when its stream was opened
 	open     bool      // the attempt has a stream
-	used     time.Time // the last call of skipSleepLocked
+	used     time.Time
 }
 
 func newTracker(node string, nodes int) *tracker {
@@ -81,7 +80,6 @@ func (t *tracker) opened() {
 	t.open = true
 }
 
-// phase reports whether the attempt's stream is open, and how long the attempt has been in that state.
 func (t *tracker) phase() (open bool, age time.Duration) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -126,7 +124,6 @@ func (t *tracker) progress() Progress {
 	return p
 }
 
-// counter is a writer that records the bytes written to it as progress.
 type counter struct {
 	tracker *tracker
 	report  Report

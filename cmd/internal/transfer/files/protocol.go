@@ -77,7 +77,6 @@ type Done struct {
 const maxFileName = 180
 
 // Check rejects a negative size, and a name that is hidden, could leave the directory, or is invalid on this system.
-// The error gives the reason.
 func (f *Header) Check() error {
 	if f.Size < 0 {
 		return errors.New("the file size is negative")

@@ -177,7 +177,6 @@ func (r *Receiver) cameFrom(part string, file os.FileInfo) bool {
 	})
 }
 
-// readChecksum reads the sender's SHA-256 and returns errChecksum if it differs from sum.
 func readChecksum(in io.Reader, sum hash.Hash) error {
 	var want [sha256.Size]byte
 	if _, err := io.ReadFull(in, want[:]); err != nil {

@@ -8,7 +8,6 @@ import (
 // reportInterval is the minimum time between Reports, which may share a slow link with the file.
 const reportInterval = 500 * time.Millisecond
 
-// reporter counts the bytes written to it and reports them to the sender.
 type reporter struct {
 	sender io.Writer // nil if the sender wants no reports
 	report Report

@@ -19,7 +19,6 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
-// Agent is the part of api.Agent that a Sender uses.
 type Agent interface {
 	Pipe(ctx context.Context, to api.SendOptions, within time.Duration, in io.ReadCloser, out io.Writer, begun func(node string)) error
 	Recipients(ctx context.Context, to api.SendOptions) (api.Recipients, error)
@@ -59,7 +58,6 @@ type Result struct {
 	Resumed int  // attempts after the first
 }
 
-// Limits of the backoff between attempts.
 const (
 	minBackoff = 200 * time.Millisecond
 	maxBackoff = 2 * time.Second
@@ -267,7 +265,6 @@ func (t *transfer) checking(sum io.Writer) io.Writer {
 	return io.MultiWriter(sum, &counter{t.tracker, Report{Step: StepChecking}})
 }
 
-// negotiateOffset announces the file and returns how many of its bytes the receiver has.
 func (t *transfer) negotiateOffset(ctx context.Context, file io.ReaderAt, w io.Writer, answers *answers) (Offset, error) {
 	if err := WriteLine(w, t.Header); err != nil {
 		return Offset{}, err
@@ -299,7 +296,6 @@ func (t *transfer) negotiateOffset(ctx context.Context, file io.ReaderAt, w io.W
 	return at, nil
 }
 
-// sendRest copies the bytes after the offset from in to w.
 func (t *transfer) sendRest(w io.Writer, in io.Reader, at Offset) error {
 	start := Report{StepCopying, at.Offset}
 	t.tracker.note(start)
