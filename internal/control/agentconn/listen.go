@@ -10,7 +10,6 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
-// Listen attaches a listener and yields its events until ctx is done.
 func (c *Client) Listen(ctx context.Context, opts api.ListenOptions) iter.Seq2[api.ListenerEvent, error] {
 	return c.events(ctx, listenPath(opts), opts)
 }

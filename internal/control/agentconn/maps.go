@@ -138,7 +138,6 @@ func (m Map) complete(request frame.FromClient) *frame.FromClient {
 	return &request
 }
 
-// check returns the fault in f if it fails the whole call. Otherwise it passes any sync state in f to OnState.
 func (m Map) check(f *frame.FromAgent) error {
 	if f.Error != nil && f.Type != frame.TypeEntry {
 		return FaultIn(f)

@@ -28,7 +28,7 @@ func (c *Client) OutboxList(ctx context.Context, node string, dead bool) iter.Se
 	}
 }
 
-// OutboxCounts counts the messages for each receiver. With an older agent, the fault matches ErrOldAgent.
+// OutboxCounts fails with ErrOldAgent if the agent is too old.
 func (c *Client) OutboxCounts(ctx context.Context) (counts []api.OutboxCount, err error) {
 	err = c.Call(ctx, "", http.MethodGet, api.PathOutboxCounts, nil, nil, &counts)
 	return counts, c.explainOldAgent(err, "", "counts")

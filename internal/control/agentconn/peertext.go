@@ -10,13 +10,11 @@ import (
 
 // This file recognizes conditions that older agents report only as text. Package wiretext defines the phrases.
 
-// isUnknownRoute reports whether the agent rejected a call because it does not have the route.
 func isUnknownRoute(err error) bool {
 	f, ok := errors.AsType[*api.Fault](err)
 	return ok && f.Code == api.CodeUsage && strings.HasPrefix(f.Message, wiretext.UnknownRoute)
 }
 
-// rejectsTopicsField reports whether the agent rejected a subscribe frame because it does not know the field "topics".
 func rejectsTopicsField(f *api.Fault) bool {
 	return f.Code == api.CodeUsage && strings.Contains(f.Message, wiretext.TopicsField)
 }

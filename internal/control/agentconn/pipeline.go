@@ -29,7 +29,7 @@ type Pipeline struct {
 	client  *Client
 	session *session
 	timeout time.Duration // timeout of each quiet message
-	quiet   uint64        // number of quiet messages so far
+	quiet   uint64
 
 	results chan Result
 	closed  chan struct{}
@@ -38,7 +38,7 @@ type Pipeline struct {
 
 // Result is the answer to a call or a flush, or the fault of a quiet message.
 type Result struct {
-	Ref    uint64 // ref of the call or flush
+	Ref    uint64
 	Number uint64 // number of the quiet message; otherwise 0
 	api.Result
 	Err error // an *api.Fault
@@ -101,7 +101,6 @@ func (p *Pipeline) Cancel(ref uint64) {
 	p.session.queue(&frame.FromClient{Type: frame.TypeCancel, Ref: frame.NumberRef(ref)})
 }
 
-// Transmit sends what is queued.
 func (p *Pipeline) Transmit() { p.session.transmit() }
 
 // Results returns the channel of results, which is closed when the session closes.

@@ -24,7 +24,6 @@ type Receiver struct {
 
 func (c *Client) Receiver() *Receiver { return &Receiver{client: c} }
 
-// Listen attaches a listener and yields its events until ctx is done.
 func (r *Receiver) Listen(ctx context.Context, opts api.ListenOptions) iter.Seq2[api.ListenerEvent, error] {
 	return r.events(ctx, frame.TypeListen, opts)
 }

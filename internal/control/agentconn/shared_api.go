@@ -60,7 +60,6 @@ func (s *SharedSession) KeyScope(to *api.SendOptions) string {
 	return "node " + s.conn.welcome.Node
 }
 
-// Job queries, cancels or retries a stored message, and returns its state.
 func (s *SharedSession) Job(ctx context.Context, call api.JobCall, withResult bool) (api.Job, error) {
 	request := frame.FromClient{Type: frame.TypeJob, Job: call, WithResult: withResult}
 	if deadline, ok := ctx.Deadline(); ok && time.Until(deadline) > frame.MaxJobTimeout {

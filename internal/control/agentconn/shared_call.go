@@ -109,7 +109,6 @@ func cancelsAtDeadline(request *frame.FromClient) bool {
 	return request.IsMessage() && !request.Wait && request.Type != api.KindBroadcast && request.Type != api.KindPublish
 }
 
-// abandon transfers t to the pending call with the given ref, unless that call has already been answered.
 func (s *SharedSession) abandon(ref frame.Ref, t *ticket) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -131,7 +130,6 @@ func (s *SharedSession) register(c *call, request *frame.FromClient) bool {
 	return true
 }
 
-// admit waits until the window has capacity for request.
 func (s *SharedSession) admit(ctx context.Context, request *frame.FromClient) (ticket, error) {
 	unsent, _ := outcomesOf(request)
 	if len(request.Body) > api.MaxMessage {
