@@ -31,7 +31,7 @@ func (w *writeback) Write(b []byte) (int, error) {
 	if w.running == nil && w.unsynced >= syncEvery {
 		result := make(chan error, 1)
 		w.running, w.unsynced = result, 0
-		go func() { result <- w.file.Sync() }() // wait receives the result
+		go func() { result <- w.file.Sync() }()
 	}
 	return n, cmp.Or(err, w.err)
 }

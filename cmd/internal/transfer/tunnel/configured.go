@@ -18,7 +18,6 @@ type Spec struct {
 	Groups  []string
 }
 
-// Replaces reports whether s and other use the same port name or the same listen address.
 func (s Spec) Replaces(other Spec) bool {
 	if s.listens() {
 		return other.listens() && s.Address == other.Address

@@ -33,9 +33,9 @@ type framedEnd struct {
 	control net.Conn
 
 	in        *bufio.Reader
-	left      int        // unread bytes in the current data frame
-	hasEnded  bool       // Read has returned io.EOF
-	peerFault *api.Fault // the fault that the other side sent
+	left      int // unread bytes in the current data frame
+	hasEnded  bool
+	peerFault *api.Fault
 
 	writeFailed bool // a write failed, possibly in the middle of a frame
 }

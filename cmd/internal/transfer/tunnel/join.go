@@ -92,7 +92,7 @@ func (j *joint) run(f, opposite *flow) {
 type flow struct {
 	to, from End
 	hasMoved atomic.Bool
-	hasEnded atomic.Bool // reading f.from returned io.EOF
+	hasEnded atomic.Bool
 	done     chan struct{}
 }
 

@@ -27,7 +27,6 @@ type Listener struct {
 	open    atomic.Int32
 }
 
-// Listen binds a. It returns an *api.Fault on failure.
 func Listen(a Address) (*Listener, error) {
 	sockets, err := a.listen()
 	if err == nil {
@@ -71,8 +70,7 @@ func (l *Listener) Serve(ctx context.Context, connect Connect, report func(error
 	}
 }
 
-// accept returns the next connection, or nil once socket is closed. It retries after errors such as running out of
-// file descriptors.
+// accept returns nil once socket is closed. It retries after errors such as running out of file descriptors.
 func accept(ctx context.Context, socket net.Listener, report func(error)) net.Conn {
 	pause := await.Backoff{Min: 10 * time.Millisecond, Max: time.Second}
 	for {

@@ -117,7 +117,6 @@ func (p *port) answer(conn net.Conn) {
 	}
 }
 
-// reach dials the program and records whether it is down, in which case it returns a *wiring.PortDownError.
 func (p *port) reach(ctx context.Context, within time.Duration) (End, error) {
 	p.mu.Lock()
 	behind := p.program
@@ -142,8 +141,8 @@ func (p *port) reach(ctx context.Context, within time.Duration) (End, error) {
 }
 
 const (
-	checkTimeout  = 2 * time.Second // dial timeout for a health check
-	checkInterval = time.Second     // minimum interval between checks of a healthy program
+	checkTimeout  = 2 * time.Second
+	checkInterval = time.Second // minimum interval between checks of a healthy program
 )
 
 // check updates p.down by dialing the program. Programs may log or penalize empty connections, so a program that is

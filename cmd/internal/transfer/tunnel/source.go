@@ -53,8 +53,6 @@ func (s *source) fill(n int) (_ []byte, err error) {
 	return s.taken[:n], err
 }
 
-// nextUnpolled implements next for an End without a poller. It keeps the pooled buffer for as long as reads are
-// large.
 func (s *source) nextUnpolled() ([]byte, error) {
 	b := s.taken
 	if b == nil {
