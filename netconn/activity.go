@@ -43,8 +43,7 @@ func (c *Conn) lastActive() time.Time {
 	return m.moved
 }
 
-// lastActivity returns when an instance of node was last active on any connection. It implements
-// underlay.ActivitySource.
+// lastActivity implements underlay.ActivitySource.
 func (n *Network) lastActivity(node string, instance uint64) (last time.Time) {
 	for _, c := range n.allConns() {
 		if c.remote.Node != node || c.liveness.instance != instance || c.activity.broken.Load() {

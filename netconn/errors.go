@@ -47,7 +47,6 @@ var (
 	ErrClosed error = closedError{}
 )
 
-// A sharedError has its own text, but also matches the equivalent error of package unicast.
 type sharedError struct {
 	text       string
 	unicastErr error
@@ -129,8 +128,7 @@ func refusal(request codec.DialRequest, answer codec.DialAnswer) error {
 	return fmt.Errorf("the node does not understand the request: %s", answer.Text)
 }
 
-// A reservedError reports that the policy's offer rules do not let a node provide a listener. It matches
-// ErrForbidden.
+// A reservedError reports that the policy's offer rules do not let a node provide a listener.
 type reservedError struct{ *wiring.ReservedListenerError }
 
 func reserved(node, listener string) error {

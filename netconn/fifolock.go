@@ -65,7 +65,6 @@ func (t *fifoLock) dequeue(granted chan struct{}) bool {
 	return true
 }
 
-// release hands the lock to the longest-waiting call, or unlocks it.
 func (t *fifoLock) release() {
 	if t.state.CompareAndSwap(lockTaken, lockFree) {
 		return

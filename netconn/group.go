@@ -42,8 +42,6 @@ func (n *Network) dialGroup(ctx context.Context, r route, listener string) (*Con
 	return c, nil
 }
 
-// candidates returns the live members that the policy allows, in random order. Members that recently failed a dial
-// come last.
 func (n *Network) candidates(ctx context.Context, group, listener string) ([]string, error) {
 	members, err := await.Fetched(ctx, n.node, group, func() ([]string, error) { return n.providers(group, listener) })
 	if len(members) == 0 {

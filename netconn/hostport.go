@@ -51,7 +51,6 @@ func (l portListener) Accept() (net.Conn, error) {
 	return conn, err
 }
 
-// portConn is a Conn whose addresses have the form host:port.
 type portConn struct {
 	*Conn
 	near, far portAddr
