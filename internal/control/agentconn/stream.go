@@ -14,7 +14,7 @@ import (
 type Stream struct {
 	session *SharedSession
 	ref     frame.Ref
-	wake    chan struct{} // signals that a frame has arrived
+	wake    chan struct{}
 
 	// Guarded by SharedSession.mu.
 	arrived    []frame.FromAgent

@@ -144,7 +144,6 @@ func (c *Client) do(ctx context.Context, method, path string, q url.Values, body
 	return c.http.Do(req)
 }
 
-// unreachable returns the fault for a call without a response.
 func (c *Client) unreachable(ctx context.Context, err error, outcome string) *api.Fault {
 	var op *net.OpError
 	var notFound *api.Fault
@@ -170,7 +169,6 @@ func (c *Client) unreachable(ctx context.Context, err error, outcome string) *ap
 	return api.AgentGone(outcome, fmt.Sprintf("the agent at %s exited before it responded", c.path()), err)
 }
 
-// frozen returns the fault for an agent that keeps its connection open but does not answer.
 func (c *Client) frozen(err error, outcome string) *api.Fault {
 	what := fmt.Sprintf("the agent at %s does not respond", c.path())
 	return noResponse(api.CodeUnreachable, outcome, what, ": it may be stopped or overloaded", api.Advise("see its log for details"), err)
@@ -183,7 +181,6 @@ func noResponse(code api.Code, outcome, what, detail string, advice api.Advice, 
 	return f
 }
 
-// exited returns the fault for a stream that broke because the agent exited.
 func (c *Client) exited(err error) *api.Fault {
 	return api.AgentGone("", fmt.Sprintf("the agent at %s exited", c.path()), err)
 }
@@ -239,7 +236,6 @@ func StreamOf[T any](ctx context.Context, c *Client, method, path string, q url.
 	}
 }
 
-// openStream is like StreamOf, but returns an error if the stream cannot be started.
 func openStream[T any](ctx context.Context, c *Client, method, path string, q url.Values) (iter.Seq2[T, error], error) {
 	resp, err := c.do(ctx, method, path, q, nil)
 	if err != nil {

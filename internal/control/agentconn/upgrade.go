@@ -11,7 +11,6 @@ import (
 	"github.com/parley-mesh/parley/internal/control/socket"
 )
 
-// errNoUpgrade means that the agent answered successfully, but has no connection to hand over.
 var errNoUpgrade = errors.New("the agent responded without a protocol upgrade")
 
 // Upgrade makes a request that switches to another protocol; see api.PathDial. ctx applies only to the request.

@@ -30,7 +30,6 @@ type window struct {
 	blocked      map[*destination]struct{} // destinations with waiting calls
 }
 
-// load is an amount of a window's capacity.
 type load struct{ calls, bytes int }
 
 func (l *load) add(calls, bytes int) {
@@ -66,7 +65,7 @@ type destinationKey struct{ kind, name string }
 // laneKey identifies a type of frame and its topic. The zero value is the shared lane.
 type laneKey struct{ kind, topic string }
 
-// destination tracks the calls to one node, group or map. It exists while it has lanes.
+// A destination exists while it has lanes.
 type destination struct {
 	key     destinationKey
 	held    load
@@ -75,7 +74,7 @@ type destination struct {
 	blocked map[*lane]struct{}
 }
 
-// lane holds the calls for one topic of a destination. It exists while it has calls that are in flight or waiting.
+// A lane exists while it has calls that are in flight or waiting.
 type lane struct {
 	destination *destination
 	key         laneKey
@@ -114,7 +113,7 @@ func (w *window) tryAcquire(to route, size int) (ticket, bool) {
 	return w.admitLocked(l, size)
 }
 
-// acquire waits until a call of size bytes is admitted. It reports false if ctx is done or ended is closed first.
+// acquire returns false if ctx is done or ended is closed first.
 func (w *window) acquire(ctx context.Context, ended <-chan struct{}, to route, size int) (ticket, bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -199,7 +198,6 @@ func (w *window) fitsLocked(l *lane, size int) bool {
 	return share.bytes+min(headroom*size, largestCall) <= w.free.bytes
 }
 
-// admitLocked admits a new call if it fits and its lane has no waiters.
 func (w *window) admitLocked(l *lane, size int) (ticket, bool) {
 	if l.waiters.Len() > 0 || !w.fitsLocked(l, size) {
 		return ticket{}, false

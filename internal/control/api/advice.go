@@ -40,7 +40,7 @@ type Wording struct {
 	SeeReceipt string
 	HandlerLog string // text that precedes the node's name
 	MixUp      string
-	IsCommand  bool // include CommandsOnly advice
+	IsCommand  bool
 }
 
 // CommandLine is the Wording of Fault.Message. The control socket uses it, because commands of older releases print
@@ -53,7 +53,6 @@ var CommandLine = Wording{
 	IsCommand:  true,
 }
 
-// In renders the advice with the wording w.
 func (a Advice) In(w Wording) string {
 	args := slices.Clone(a.args)
 	for i, arg := range args {

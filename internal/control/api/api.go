@@ -33,7 +33,6 @@ type Sender interface {
 	// It uses only the options that [SendOptions.ForAudience] keeps. It fails with CodeEmptyGroup if no node matches,
 	// and with CodeUnknownNode if to.Node contains an unknown name.
 	Audience(ctx context.Context, to SendOptions) (Audience, error)
-	// Ping measures a round trip to a node.
 	Ping(ctx context.Context, to SendOptions) (Pong, error)
 }
 
@@ -44,7 +43,6 @@ type Agent interface {
 	Sender
 	Outbox
 
-	// Info describes the agent.
 	Info(ctx context.Context) (Info, error)
 	// Recipients lists the members of the group to.Node.
 	Recipients(ctx context.Context, to SendOptions) (Recipients, error)

@@ -29,7 +29,6 @@ type Delivery struct {
 	Put wiring.PutOptions // KindOutbox: set within the agent, never by a client
 }
 
-// IsGossip reports whether d is a best-effort broadcast without a group or headers, which is sent by gossip.
 func (d Delivery) IsGossip() bool {
 	return d.Kind == KindBroadcast && !d.Reliable && d.Node == "" && d.Headers.IsZero()
 }
@@ -63,7 +62,6 @@ const (
 	OutcomeStored  = "stored"
 )
 
-// Outcome returns the outcome to report if d succeeds.
 func (d Delivery) Outcome() string {
 	switch {
 	case d.Kind == KindOutbox:
@@ -87,7 +85,6 @@ type Sent struct {
 	Millis  float64 `json:"time_ms"`
 }
 
-// UnknownKind returns the fault for a Delivery of a kind that cannot be sent.
 func UnknownKind(kind string) *Fault {
 	return NewFault(CodeUsage, NotDelivered, fmt.Sprintf("a message of kind %q cannot be sent from here (%s)", kind, NotDelivered), nil)
 }

@@ -13,7 +13,7 @@ type Pair struct {
 // Trace is the response of the control socket to a Delivery with Trace.
 type Trace struct {
 	Steps []Step `json:"steps"`
-	Fault *Fault `json:"fault,omitempty"` // why the message failed
+	Fault *Fault `json:"fault,omitempty"`
 }
 
 type Step struct {

@@ -17,7 +17,6 @@ type OutboxContents struct {
 	DataDir  string `json:"data_dir,omitempty"`
 }
 
-// Undelivered returns the number of messages that the agent still has to deliver.
 func (b OutboxContents) Undelivered() uint64 { return b.Waiting + b.Delayed }
 
 // Counts returns the counts that are not zero, such as "2 waiting messages, 1 dead letter".
