@@ -19,7 +19,8 @@ import (
 // connection is a [*Conn]. ctx applies only to the dial; canceling it later does not affect the connection.
 //
 // When dialing a group, Dial picks a random member. It fails over to the next member immediately if the connection is
-// refused, or after 250 ms without a response. For the next five seconds, dials try the skipped member last.
+// refused, or after 250 ms without a response (longer if the last dial to that member was slow). For the next five
+// seconds, dials try the skipped member last.
 //
 // Errors have the type [*DialError], and wrap one of this package's errors, a [*cluster.LookupError], a
 // [*codec.NameError], an error from package identity, a network error, or the context's cause.

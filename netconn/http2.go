@@ -18,7 +18,6 @@ func (n *Network) HTTP2Transport(listener string) http.RoundTripper {
 	return n.transportOf(listener).http2
 }
 
-// An http2Transport shares everything except its connection pool with the HTTP/1 transport.
 type http2Transport struct {
 	base *transport
 	pool *http.Transport

@@ -79,7 +79,6 @@ func (c *Conn) writeLastBytes(graceful bool) {
 	c.mu.Unlock()
 }
 
-// noteAbandoned records that c was closed before the peer had received all data. It counts each Conn only once.
 func (c *Conn) noteAbandoned() {
 	c.mu.Lock()
 	first := !c.delivery.abandoned
@@ -159,7 +158,6 @@ func (c *Conn) awaitEndedPeer(written <-chan struct{}, interval time.Duration) (
 	}
 }
 
-// proofTime returns how long a closed Conn waits for the peer's close.
 func (c *Conn) proofTime() time.Duration {
 	if c.network.isStopping() {
 		return splicedShutdownTime
@@ -167,7 +165,6 @@ func (c *Conn) proofTime() time.Duration {
 	return c.network.cfg.Linger
 }
 
-// discard reads and drops data for d. It returns the number of bytes, and whether the peer has stopped sending.
 func (c *Conn) discard(d time.Duration) (discarded int, ended bool) {
 	_ = c.socket.SetReadDeadline(time.Now().Add(d))
 	buf := make([]byte, 512)

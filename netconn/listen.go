@@ -93,7 +93,7 @@ func (l *listener) closeFor(reason error) {
 	}
 }
 
-// settle uses the backlog slot reserved for c. It queues c if its handshake succeeded, and otherwise resets c.
+// settle uses the backlog slot reserved for c.
 func (l *listener) settle(c *Conn, isIntact bool) {
 	n := l.network
 	n.mu.Lock()

@@ -38,7 +38,7 @@ type peer struct {
 	avoided map[string]time.Time // when the node stops being avoided, by listener
 }
 
-// useLocked returns the entry for node, creating it if necessary, and prunes unused entries. p.mu is held.
+// useLocked requires p.mu.
 func (p *peers) useLocked(node string) *peer {
 	now := time.Now()
 	if now.Sub(p.pruned) > rememberTime {

@@ -73,7 +73,6 @@ func (n *Network) Close() error {
 	return nil
 }
 
-// stop rejects further connections in either direction, and cancels the dials in progress.
 func (n *Network) stop() {
 	n.StopListening()
 	n.stopDialing()
