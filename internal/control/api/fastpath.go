@@ -26,7 +26,6 @@ type Sink interface {
 	// AwaitWritten waits until everything queued has been written or the connection has closed. It returns false if
 	// ctx is done first.
 	AwaitWritten(ctx context.Context) bool
-	// AnswersMarks reports whether the client answers a ListenerMark.
 	AnswersMarks() bool
 	// Abandon closes the connection, and returns how many streamed messages were queued but not completely written.
 	Abandon() (unwritten int)

@@ -52,7 +52,7 @@ const (
 	CodeMethod       Code = "method_not_allowed" // gateway: the path does not support the method
 )
 
-// table maps each code to its exit code and HTTP status. Fault.HTTPStatus can override the latter with statusNoRetry.
+// Fault.HTTPStatus can override a status in table with statusNoRetry.
 var table = map[Code]struct{ exit, http int }{
 	CodeInternal:      {1, http.StatusInternalServerError},
 	CodeUsage:         {1, http.StatusBadRequest},
@@ -102,7 +102,7 @@ const (
 //
 // Message and Reason are rendered from the fault's parts. To change them, use a method such as [Fault.WithAdvice].
 type Fault struct {
-	Code    Code     `json:"code"`              // the kind of failure
+	Code    Code     `json:"code"`
 	Exit    int      `json:"exit,omitempty"`    // exit code of a command; the gateway omits it
 	Message string   `json:"message"`           // one sentence: what was tried, on which node, and what to do next
 	Reason  string   `json:"reason,omitempty"`  // Message without its advice, if that is known; the gateway omits it
@@ -115,18 +115,18 @@ type Fault struct {
 	Advice     string `json:"advice,omitempty"`     // what to do next
 	Suggestion string `json:"suggestion,omitempty"` // the names that were probably meant, such as "did you mean node2?"
 
-	Published *Published `json:"published,omitempty"` // the receipt of a publish
+	Published *Published `json:"published,omitempty"`
 
 	// If the handler of a request was a command that failed, these are its exit code and standard output.
 	ExitCode int    `json:"exit_code,omitempty"`
-	Output   []byte `json:"-"` // see FaultWithOutput
+	Output   []byte `json:"-"`
 
 	OnlyOutputFailed bool `json:"-"` // the handler's command succeeded, but its output was too large to return
 
-	statement   string        // Message up to the end of Cause; empty if Message has no other parts
-	aside       string        // see WithAside
-	advice      Advice        // the source of Advice; not sent over the socket
-	leaveWithin time.Duration // see StillLeaving
+	statement   string // Message up to the end of Cause; empty if Message has no other parts
+	aside       string
+	advice      Advice // the source of Advice; not sent over the socket
+	leaveWithin time.Duration
 	err         error
 }
 
@@ -144,7 +144,6 @@ func (f *Fault) NodeFailed() bool { return f.Code == CodeNodeFailed }
 
 func Codes() []Code { return slices.Sorted(maps.Keys(table)) }
 
-// ExitCode returns the exit code for c, or 1 if c is unknown.
 func ExitCode(c Code) int {
 	if row, ok := table[c]; ok {
 		return row.exit

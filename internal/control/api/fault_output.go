@@ -34,7 +34,6 @@ func (f *Fault) fields() faultFields {
 // MarshalJSON encodes f without its output.
 func (f *Fault) MarshalJSON() ([]byte, error) { return json.Marshal(f.fields()) }
 
-// WithOutput returns the JSON form of f, which includes the output if f has an ExitCode.
 func (f *Fault) WithOutput() FaultWithOutput {
 	j := FaultWithOutput{faultFields: f.fields()}
 	j.Body, j.Base64 = f.outputText()

@@ -24,7 +24,6 @@ func Failed(code Code, outcome, op, cause string, advice Advice, err error) *Fau
 	return Explain(code, outcome, cause, advice, err).Prefixed(fmt.Sprintf(wiretext.Failed, op, outcome))
 }
 
-// Prefixed returns a copy of f whose message starts with text, which describes the attempt.
 func (f Fault) Prefixed(text string) *Fault {
 	f.statement = text + f.opening()
 	return f.render()
@@ -84,7 +83,6 @@ func (f *Fault) Why() string { return cmp.Or(f.Cause, f.opening()) + f.aside }
 // opening returns the message up to its suggestion and advice.
 func (f *Fault) opening() string { return cmp.Or(f.statement, f.Message) }
 
-// render rebuilds Message and Reason from the parts, and returns f.
 func (f *Fault) render() *Fault {
 	f.statement = f.opening()
 	reason, suggestion := f.statement+f.aside, f.Suggestion

@@ -75,13 +75,12 @@ type Reload struct {
 	Warnings []string  `json:"warnings,omitempty"` // about the configuration file; only in the answer to a reload
 }
 
-// MapChange lists the maps that a reload has added and removed, with their options.
+// MapChange lists maps together with their options.
 type MapChange struct {
 	Added   []string `json:"added,omitempty"`
 	Removed []string `json:"removed,omitempty"`
 }
 
-// TokenChange counts the gateway tokens that a reload has changed.
 type TokenChange struct {
 	Added     int `json:"added"`
 	Removed   int `json:"removed"`

@@ -6,7 +6,6 @@ import (
 	"github.com/parley-mesh/parley/internal/monitor/replication"
 )
 
-// Info describes an agent.
 type Info struct {
 	Name      string            `json:"name"`
 	Cluster   string            `json:"cluster,omitempty"`
@@ -63,7 +62,6 @@ type Leaf struct {
 	Reason string   `json:"reason"` // why the agent is a leaf, as readable text
 }
 
-// Seed is an address that the agent joins through.
 type Seed struct {
 	Addr  string    `json:"addr"`
 	Tried time.Time `json:"tried,omitzero"`  // time of the last attempt
@@ -71,7 +69,6 @@ type Seed struct {
 	Error string    `json:"error,omitempty"` // why the last attempt failed
 }
 
-// Event is one change of the cluster.
 type Event struct {
 	Type   string    `json:"type"` // joined, updated, left, failed, conflict, lagged
 	Time   time.Time `json:"time"`

@@ -15,7 +15,6 @@ type JobCall struct {
 	Wait   bool   // wait until the job finishes; at the deadline, return the current state
 }
 
-// Actions of a JobCall.
 const (
 	JobCancel = "cancel" // has no effect on a job that is done or cancelled
 	JobRetry  = "retry"  // fails with CodeRefused for a job that is done or cancelled

@@ -59,11 +59,10 @@ type ListenerEvent struct {
 	Reports    bool     `json:"reports,omitempty"` // attached: the agent supports ListenerReport and the verdict Returned
 	Reason     string   `json:"reason,omitempty"`  // cancel: why the work must stop immediately; empty if the sender merely gave up
 	Seq        uint64   `json:"seq,omitempty"`     // identifies the message in Answer
-	Message    *Message `json:"message,omitempty"` // set for ListenerMessage
-	Lost       int      `json:"lost,omitempty"`    // lagged: messages this listener missed
+	Message    *Message `json:"message,omitempty"`
+	Lost       int      `json:"lost,omitempty"` // lagged: messages this listener missed
 }
 
-// Types of ListenerEvent.
 const (
 	ListenerAttached = "attached" // first; has ListenerID and Agent
 	ListenerMessage  = "message"  // to be answered with Seq
@@ -77,7 +76,6 @@ const (
 	ListenerWarning = "warning" // the agent rejected an answer or report, or the stream was cut short; has Warning
 )
 
-// Message is a message that has arrived at the agent.
 type Message struct {
 	Time  time.Time `json:"time"` // time of arrival
 	Kind  string    `json:"kind"` // push, send, request, broadcast, outbox, publish, kept

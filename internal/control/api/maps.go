@@ -5,7 +5,6 @@ import "encoding/json"
 // MaxMapKey is the length of a map's longest key, in bytes.
 const MaxMapKey = 1024
 
-// Sync describes whether a node's copy of a map is up to date with the other copies.
 type Sync string
 
 const (
@@ -36,5 +35,5 @@ type MapEntry struct {
 	Key   string
 	Value json.RawMessage // nil if the key has no value
 	Error *Fault          // set instead of Value if the value cannot be sent in a frame
-	Ready bool            // marks the end of a watch's initial keys
+	Ready bool
 }

@@ -7,7 +7,6 @@ import (
 	"github.com/parley-mesh/parley/internal/text/display"
 )
 
-// Kinds of a Message.
 const (
 	KindSend      = "send"
 	KindRequest   = "request"
@@ -18,7 +17,6 @@ const (
 	KindKept      = "kept" // published with Keep before the subscription started
 )
 
-// maxShown is how many bytes of a body Line shows.
 const maxShown = 256
 
 // Sender returns the name of the node that sent m. For a plain SP peer it returns plain@ADDRESS, which is not a valid
