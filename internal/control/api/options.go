@@ -41,10 +41,10 @@ type Option struct {
 	Name   string
 	Header string // the HTTP header that replaces the query parameter at the gateway
 
-	long   string                 // the flag's name, if it differs from Name
-	public []string               // kinds of messages for which the gateway and sessions accept it
-	local  []string               // additional kinds for which only commands accept it
-	field  func(*SendOptions) any // returns a *bool, *string, *int or *time.Duration
+	long   string   // the flag's name, if it differs from Name
+	public []string // kinds of messages for which the gateway and sessions accept it
+	local  []string // additional kinds for which only commands accept it
+	field  func(*SendOptions) any
 
 	// An empty or zero value normally counts as an omitted option. These fields define the exceptions for each Syntax.
 	// They must stay compatible with earlier releases; see docs/reference/delivery.md.
@@ -140,7 +140,6 @@ func (o Option) longName() string { return cmp.Or(o.long, o.Name) }
 
 func (t *SendOptions) HasOptions() bool { return *t != SendOptions{Node: t.Node, Topic: t.Topic} }
 
-// Group returns Node if it is a group, and "" otherwise.
 func (t SendOptions) Group() string {
 	if codec.IsGroup(t.Node) {
 		return t.Node

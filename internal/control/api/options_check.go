@@ -38,7 +38,6 @@ func (o Option) CheckEmpty(in Syntax) error {
 	return fmt.Errorf("%s is empty; set a value, or omit it", o.Name)
 }
 
-// HeaderError returns the error for an option whose HTTP header is empty or has conflicting values.
 func (o Option) HeaderError() error {
 	return fmt.Errorf("the header %s must have a single nonempty value, such as a UUID", o.Header)
 }
@@ -133,7 +132,6 @@ func (t *SendOptions) findConflict(kind string) (why string, next Advice) {
 	return t.findJobConflict()
 }
 
-// fits reports whether a kind of message may have o at any entry point.
 func (o *Option) fits(kind string) bool {
 	return slices.Contains(o.public, kind) || slices.Contains(o.local, kind)
 }

@@ -52,7 +52,6 @@ func (o JobOptions) parseAt() (time.Time, error) {
 // pastTolerance is how old a start time may be and still mean "now".
 const pastTolerance = 5 * time.Second
 
-// PastWarning returns a warning if At is in the past, and otherwise "".
 func (t SendOptions) PastWarning() string {
 	at, err := t.parseAt()
 	if t.At == "" || err != nil || time.Since(at) <= pastTolerance {

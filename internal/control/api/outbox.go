@@ -35,18 +35,17 @@ type OutboxCount struct {
 }
 
 type OutboxInfo struct {
-	Waiting   uint64 `json:"waiting"`     // messages
-	Receivers uint64 `json:"receivers"`   // nodes with waiting messages
-	Bytes     uint64 `json:"bytes"`       // in use
-	Limit     uint64 `json:"limit_bytes"` // limit on Bytes
-	SetAside  uint64 `json:"set_aside"`   // dead letters
+	Waiting   uint64 `json:"waiting"`   // messages
+	Receivers uint64 `json:"receivers"` // nodes and groups with waiting messages
+	Bytes     uint64 `json:"bytes"`     // in use
+	Limit     uint64 `json:"limit_bytes"`
+	SetAside  uint64 `json:"set_aside"` // dead letters
 
 	Delayed     uint64 `json:"delayed,omitempty"`      // delayed jobs, which count toward Bytes but not Waiting
 	Results     uint64 `json:"results,omitempty"`      // finished jobs that are retained
 	ResultBytes uint64 `json:"result_bytes,omitempty"` // size of the retained jobs
 }
 
-// Stored is the result of a Delivery of KindOutbox.
 type Stored struct {
 	ID       string   `json:"id"`                // such as "node2/17"
 	Receiver string   `json:"receiver"`          // alive, left, failed, unknown or starting (alive, but without a mailbox)
@@ -66,7 +65,7 @@ const (
 )
 
 type OutboxEntry struct {
-	ID           string     `json:"id"`               // such as "node2/17"
+	ID           string     `json:"id"`
 	Node         string     `json:"node"`             // the receiver: a node or a group
 	Member       string     `json:"member,omitempty"` // the group member that currently has the message
 	State        string     `json:"state"`            // waiting, delayed, or for a dead letter: expired, failed, damaged or unknown

@@ -13,7 +13,6 @@ import (
 // This file recovers structured fields from the message text of other processes during JSON decoding. Package wiretext
 // defines the phrases.
 
-// UnmarshalJSON decodes a fault, and fills in the fields that an older agent sends only as text.
 func (f *Fault) UnmarshalJSON(data []byte) error {
 	err := json.Unmarshal(data, (*faultFields)(f))
 	f.parseText()
@@ -58,7 +57,6 @@ func (f *Fault) parseCause() {
 	}
 }
 
-// UnmarshalJSON decodes a failure, and fills in the fields that an older agent sends only as text.
 func (f *Failure) UnmarshalJSON(data []byte) error {
 	type fields Failure
 	err := json.Unmarshal(data, (*fields)(f))

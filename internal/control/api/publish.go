@@ -25,11 +25,9 @@ type Published struct {
 	Listener string `json:"-"` // if there are no subscribers: a node that listens to the topic, if the command looked for one
 }
 
-// HasNoSubscribers reports whether the topic has no subscriber, not even one that is down or denied.
 func (p Published) HasNoSubscribers() bool { return p.Nodes+p.Groups+len(p.Down)+len(p.Denied) == 0 }
 
-// Hint returns a suggestion to append to an error message, based on Listener or Similar. It is empty if the topic has
-// subscribers.
+// Hint returns a suggestion to append to an error message. It is empty if the topic has subscribers.
 func (p Published) Hint() string { return nextStep(p.suggestion(), "") }
 
 func (p Published) suggestion() string {

@@ -16,7 +16,6 @@ import (
 	"github.com/parley-mesh/parley/internal/text/display"
 )
 
-// MaxParallel is the largest number of concurrent requests of one query.
 const MaxParallel = 1024
 
 // The options that only a query has.
@@ -42,7 +41,6 @@ type Query struct {
 	OnWatch func(node, state string)
 }
 
-// CheckQueryTarget validates the target that a caller specified for a query.
 func CheckQueryTarget(target string, in Syntax) error {
 	_, err := queries.ParseTarget(target)
 	switch {
@@ -93,7 +91,6 @@ type Reply struct {
 	Took  time.Duration // 0 if no request was made
 }
 
-// IsSkipped reports whether the query stopped before it reached the node.
 func (r Reply) IsSkipped() bool { return r.Fault != nil && errors.Is(r.Fault, fanout.ErrSkipped) }
 
 // HasSucceeded reports whether the node's handler has succeeded, even if its output was too large to return.
@@ -122,7 +119,6 @@ func (q Query) usage(why string, next Advice) *Fault {
 	return Failed(CodeUsage, NotDelivered, "request to "+q.Target(), why, next, nil)
 }
 
-// Target describes the addressed nodes, for a message to the user.
 func (q Query) Target() string {
 	target, err := queries.ParseTarget(cmp.Or(q.Node, queries.AllNodes))
 	switch {

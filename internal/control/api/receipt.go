@@ -23,7 +23,7 @@ type Receipt struct {
 }
 
 type Failure struct {
-	Error   string `json:"error"`            // the reason, as readable text
+	Error   string `json:"error"`
 	Outcome string `json:"outcome"`          // NotDelivered, Unknown or HandlerFailed
 	Code    Code   `json:"code,omitempty"`   // the code that a direct send to this node would have failed with
 	Denied  bool   `json:"denied,omitempty"` // the policy does not allow the message
@@ -51,7 +51,6 @@ func Missed(unreached map[string]Failure, alive bool) map[string]Failure {
 // entry, whose code is CodeNoReply, means that some of the addressed nodes may not have been found.
 func IsTarget(key string) bool { return key == "*" || codec.IsGroup(key) }
 
-// CountNodes returns the number of entries in an Unreached map that are nodes rather than targets.
 func CountNodes(unreached map[string]Failure) (count int) {
 	for key := range unreached {
 		if !IsTarget(key) {
@@ -76,8 +75,7 @@ func PartialView(op string, unreached map[string]Failure, failed, known int) *Fa
 // isDown reports whether an unreached member has failed or left.
 func (f Failure) isDown() bool { return f.Code != CodeNoReply }
 
-// check returns a fault with CodeNoListener if no member listens to the topic, or CodePartial if any member missed
-// the broadcast. A reliable broadcast that no handler confirmed always fails.
+// A reliable broadcast that no handler confirmed always fails the check.
 func (r Receipt) check(to SendOptions) error {
 	unreached := Missed(r.Unreached, to.Alive)
 	missed := len(r.Failed) + len(unreached)
