@@ -4,7 +4,6 @@ package api
 // of that.
 const MaxPublication = 3 << 20
 
-// Publication is a request to publish a revocation list.
 type Publication struct {
 	Signed string `json:"signed,omitempty"` // the CA-signed list in PEM; if empty, only return the current lists
 }

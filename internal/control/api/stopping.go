@@ -16,8 +16,7 @@ func Stopping(outcome string, err error) *Fault {
 	return AgentGone(outcome, "the agent is shutting down", err)
 }
 
-// AgentGone returns the fault for an agent that is shutting down or has exited. Its message has the cause, the outcome
-// if there is one, and the advice to restart the agent.
+// AgentGone returns the fault for an agent that is shutting down or has exited.
 func AgentGone(outcome, cause string, err error) *Fault {
 	f := Explain(CodeUnreachable, outcome, cause, restartAdvice, err)
 	if outcome != "" {

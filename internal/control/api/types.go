@@ -7,10 +7,10 @@ import (
 )
 
 type Identity struct {
-	Dir    string            `json:"dir"`            // the identity directory
-	Serial string            `json:"serial"`         // the certificate's serial number
-	From   time.Time         `json:"from"`           // start of validity
-	Until  time.Time         `json:"until"`          // end of validity
+	Dir    string            `json:"dir"`
+	Serial string            `json:"serial"`
+	From   time.Time         `json:"from"`
+	Until  time.Time         `json:"until"`
 	Tags   map[string]string `json:"tags,omitempty"` // certified tags
 	Keys   []string          `json:"keys"`           // IDs of the gossip keys, the active one first
 
@@ -40,10 +40,10 @@ type Trust struct {
 
 // Refusal reports that a peer has rejected this node's certificate.
 type Refusal struct {
-	Node   string    `json:"node"`   // the peer
-	Time   time.Time `json:"time"`   // time of the rejection
-	Reason string    `json:"reason"` // the cause, as readable text
-	Remedy string    `json:"remedy"` // what to do next
+	Node   string    `json:"node"` // the peer
+	Time   time.Time `json:"time"`
+	Reason string    `json:"reason"`
+	Remedy string    `json:"remedy"`
 }
 
 type Gateway struct {
@@ -54,11 +54,10 @@ type Gateway struct {
 
 // Limits are the maximum body sizes that an agent sends, in bytes.
 type Limits struct {
-	Message int `json:"message_bytes"`               // for any message
-	Gossip  int `json:"best_effort_broadcast_bytes"` // for a gossip broadcast
+	Message int `json:"message_bytes"`
+	Gossip  int `json:"best_effort_broadcast_bytes"`
 }
 
-// Member is one node of the cluster.
 type Member struct {
 	Name     string            `json:"name"`
 	Addr     string            `json:"addr"`            // gossip address
@@ -76,7 +75,6 @@ type Member struct {
 	Route    display.Route     `json:"way,omitzero"`    // route of the answering node's latest connection to this member
 }
 
-// Pong is the answer to a ping.
 type Pong struct {
 	Took time.Duration `json:"took"`          // nanoseconds
 	Via  string        `json:"via,omitempty"` // the relay, if there was one
@@ -99,11 +97,10 @@ const (
 )
 
 type KeyChange struct {
-	Do string `json:"do"`           // one of the Keys constants
+	Do string `json:"do"`
 	ID string `json:"id,omitempty"` // ID of the key to use or remove
 }
 
-// KeyReport lists each node's gossip keys and whether a KeyChange failed there.
 type KeyReport struct {
 	ID    string     `json:"id,omitempty"` // ID of the new key
 	Nodes []NodeKeys `json:"nodes"`        // sorted by name
@@ -124,9 +121,8 @@ type Providers struct {
 	Overdue   []string            `json:"overdue,omitempty"` // nodes that may offer the service, but did not send their services in time
 }
 
-// Provider is the address at which a node offers a service.
 type Provider struct {
-	URL      string `json:"url"`      // the URL to dial
+	URL      string `json:"url"`
 	Instance string `json:"instance"` // the node's instance, in hexadecimal
 }
 

@@ -77,7 +77,6 @@ const (
 // UpgradeSession is the protocol that PathSession upgrades to; see package frame.
 const UpgradeSession = "parley"
 
-// Names of query parameters.
 const (
 	ParamNode     = "node"
 	ParamTopic    = "topic"
@@ -100,7 +99,6 @@ const (
 	ParamPaused   = "paused"
 )
 
-// Names of HTTP headers.
 const (
 	HeaderNode    = "Parley-Node"     // the peer of a stream, or the chosen member of a group
 	HeaderRemote  = "Parley-Remote"   // the address at the other end of a dialed connection

@@ -33,7 +33,6 @@ func appendSize(b, body []byte) []byte {
 	return strconv.AppendInt(append(b, `,"size":`...), int64(len(body)), 10)
 }
 
-// appendBody appends the field "body", or "body_base64" if body is not valid UTF-8.
 func appendBody(b, body []byte) []byte {
 	if utf8.Valid(body) {
 		return appendString(append(b, `,"body":`...), string(body))

@@ -55,7 +55,6 @@ func Message(ref Ref, d api.Delivery, timeout time.Duration) FromClient {
 	return FromClient{Type: d.Kind, Ref: ref, Body: d.Body, SendOptions: d.SendOptions, Headers: d.Headers, Timeout: timeout}
 }
 
-// IsMessage reports whether f carries a message for other nodes.
 func (f *FromClient) IsMessage() bool {
 	switch f.Type {
 	case api.KindSend, api.KindRequest, api.KindPush, api.KindOutbox, api.KindBroadcast, api.KindPublish:
@@ -69,7 +68,6 @@ func (f *FromClient) IsQuiet() bool {
 	return f.Ref.IsZero() && (f.Type == api.KindPush || f.Type == api.KindPublish && !f.Acked)
 }
 
-// IsForCommands reports whether f uses a feature that is reserved for parley's commands.
 func (f *FromClient) IsForCommands() bool {
 	return f.Type == TypeReport || f.Wording != "" || f.Listener.Paused ||
 		f.Type == TypeAnswer && (!f.Answer.Verdict.HasRun() || f.Answer.ExitCode != 0) ||
@@ -97,7 +95,6 @@ func (f *FromClient) Append(b []byte) []byte {
 	return endWithRaw(b, f.Body)
 }
 
-// appendField appends the field that value points to, unless it is zero.
 func appendField(b []byte, name string, value any) []byte {
 	if isZero(value) {
 		return b

@@ -20,7 +20,6 @@ type field struct {
 	forCommands bool
 }
 
-// Names of the fields that carry or announce a body.
 const (
 	fieldSize   = "size"
 	fieldText   = "body"
@@ -139,7 +138,6 @@ func answerLayout() layout {
 	return layout{fields: fields, hasBody: true}
 }
 
-// ClientTypes returns the types of frames that all clients may send, sorted.
 func ClientTypes() []string {
 	return slices.DeleteFunc(slices.Sorted(maps.Keys(layouts)), func(kind string) bool { return kind == TypeReport })
 }

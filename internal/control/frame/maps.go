@@ -60,7 +60,6 @@ func (f *FromAgent) ValuePieces(value []byte, raw bool) Pieces {
 	return newPieces(f.appendOpen(nil), value, raw, "}\n")
 }
 
-// appendOpen appends f without its closing brace.
 func (f *FromAgent) appendOpen(b []byte) []byte {
 	return bytes.TrimSuffix(appendJSON(b, f), []byte("}"))
 }

@@ -115,7 +115,6 @@ func (f *FromClient) takeFields(layout layout, given map[string]json.RawMessage)
 	return nil
 }
 
-// takeField is like take, but also applies the rules for empty and zero values if the field is an option.
 func (f *FromClient) takeField(given map[string]json.RawMessage, field field) error {
 	isPresent, isEmpty := isGiven(given, field.name), string(given[field.name]) == `""`
 	err := take(given, field.name, field.in(f))
@@ -215,7 +214,6 @@ func parseDuration(text string) (d time.Duration, ok bool) {
 	return d, ok && d > 0
 }
 
-// describe returns the kind of JSON value that into accepts, for an error message.
 func describe(into any) string {
 	switch into.(type) {
 	case *bool, verdictFlag:
