@@ -27,12 +27,10 @@ const (
 	asBase64
 )
 
-// MessagePieces is like [AppendMessage], but encodes the frame incrementally.
 func MessagePieces(ref Ref, seq uint64, m *api.Message, raw bool) Pieces {
 	return newPieces(beginMessage(nil, ref, seq, m, raw), m.Body, raw, "}}\n")
 }
 
-// ReplyPieces is like [AppendReply], but encodes the frame incrementally.
 func ReplyPieces(ref Ref, member string, reply []byte, raw bool) Pieces {
 	return newPieces(beginHandled(nil, ref, member), reply, raw, "}\n")
 }

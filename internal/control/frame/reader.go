@@ -25,7 +25,6 @@ const SmallFrame = 32 << 10
 // which must exceed has. It may block, and any error stops the Reader.
 type Gate func(has, most int) (allowed int, err error)
 
-// LineNeeds returns the "most" argument of a Gate for a line of at least n bytes.
 func LineNeeds(n int) int {
 	if n > SmallFrame {
 		return MaxLine + 1
@@ -60,7 +59,6 @@ func NewGatedReader(source io.Reader, gate Gate) *Reader { return &Reader{source
 // Buffered returns the number of bytes that were read from the source and belong to later frames.
 func (r *Reader) Buffered() int { return len(r.unread) }
 
-// Trim releases the buffer of a large frame, unless it still holds many unread bytes.
 func (r *Reader) Trim() {
 	if len(r.buf) > SmallFrame && len(r.unread) <= SmallFrame {
 		r.buf = make([]byte, max(len(r.unread), minBuffer))
@@ -129,7 +127,6 @@ func (r *Reader) skipLongLine(f *FromClient) (size int64, err error) {
 	return noSize, BrokenError{why}
 }
 
-// line returns the next non-empty line, without its line ending.
 func (r *Reader) line() ([]byte, error) {
 	for searched := 0; ; {
 		i := bytes.IndexByte(r.unread[searched:], '\n')
@@ -154,7 +151,6 @@ func (r *Reader) line() ([]byte, error) {
 	}
 }
 
-// raw returns a raw body of the given size, and skips the newline after it.
 func (r *Reader) raw(size int) ([]byte, error) {
 	if err := r.fill(size+1, size+1); err != nil {
 		return nil, err
@@ -167,7 +163,6 @@ func (r *Reader) raw(size int) ([]byte, error) {
 	return body, nil
 }
 
-// skipRaw discards a raw body of the given size without buffering it.
 func (r *Reader) skipRaw(size int64) error {
 	for size > int64(len(r.unread)) {
 		size -= int64(len(r.unread))

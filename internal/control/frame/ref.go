@@ -6,7 +6,6 @@ import (
 	"strconv"
 )
 
-// Limits of a Ref.
 const (
 	maxRefText   = 128     // bytes
 	maxRefNumber = 1 << 53 // larger integers are not exact in JavaScript
@@ -39,7 +38,6 @@ func (r Ref) append(b []byte) []byte {
 
 func (r Ref) MarshalJSON() ([]byte, error) { return r.append(nil), nil }
 
-// UnmarshalJSON decodes a number or a string within the limits. null decodes to the zero Ref.
 func (r *Ref) UnmarshalJSON(data []byte) error {
 	if n, err := strconv.ParseUint(string(data), 10, 64); err == nil && n <= maxRefNumber {
 		*r = NumberRef(n)

@@ -91,7 +91,6 @@ func (s *scanner) scanValue(name []byte, f *FromClient, size *int64) (ok bool) {
 	return false
 }
 
-// scanInto is like decode, but reports false for a value that the fast path does not handle.
 func (s *scanner) scanInto(into any) (ok bool) {
 	switch v := into.(type) {
 	case *bool:
@@ -118,7 +117,6 @@ func (s *scanner) duration() (d time.Duration, ok bool) {
 	return parseDuration(text)
 }
 
-// headers consumes a JSON object of valid headers.
 func (s *scanner) headers() (h codec.Headers, ok bool) {
 	object, count := s.rest, 0
 	for before := "{"; count < codec.MaxHeaders && s.skip(before); before = "," {
@@ -167,7 +165,6 @@ func (s *scanner) quoted() (text []byte, ok bool) {
 	return text, true
 }
 
-// text consumes a short string of plain characters, and interns it.
 func (s *scanner) text() (text string, ok bool) {
 	const maxLength = 256
 	b, ok := s.quoted()
@@ -187,7 +184,6 @@ func (s *scanner) text() (text string, ok bool) {
 	return text, true
 }
 
-// number consumes an integer below 2^53.
 func (s *scanner) number() (n uint64, ok bool) {
 	const maxDigits = 15
 	digits := 0

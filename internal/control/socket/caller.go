@@ -35,7 +35,6 @@ func (l guardedListener) Accept() (net.Conn, error) {
 	}
 }
 
-// IsOwner reports whether the peer of conn is this process's user or root.
 func IsOwner(conn net.Conn) bool {
 	user, err := caller(conn)
 	return err == nil && isOwner(user)

@@ -50,7 +50,6 @@ func fallbackDir() string { return filepath.Join(systemRoot, "tmp", "parley-"+us
 // too long and the user has not chosen Dir.
 func DefaultPath(name string) string { return fitting(PathIn(Dir(), name)) }
 
-// fitting returns path, or its counterpart in fallbackDir if path is too long for a socket.
 func fitting(path string) string {
 	if checkLength(path) == nil || os.Getenv(EnvSocketDir) != "" || runtime.GOOS == "windows" {
 		return path
@@ -219,7 +218,6 @@ func deniedSocket(searched []string) string {
 	return ""
 }
 
-// notFound returns the fault for a failed search. It mentions another user's socket if it can see one.
 func notFound(what string, next api.Advice) *api.Fault {
 	searched := searchDirs()
 	if slices.Contains(searched, serviceDir()) && isUnreadable(serviceDir()) {

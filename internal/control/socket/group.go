@@ -103,7 +103,6 @@ func (s *Socket) ClosedDir() string {
 	return ""
 }
 
-// AdviseDenied returns advice on how this user can get permission to connect to the socket at path.
 func AdviseDenied(path string) string {
 	info, err := os.Stat(path)
 	if err != nil {

@@ -27,7 +27,6 @@ const HeaderReceipts = "Parley-Receipts"
 // ErrNoDescriptor means that bytes arrived without their descriptor, as through a socket that ssh forwards.
 var ErrNoDescriptor = errors.New("the control socket passed no descriptor")
 
-// CanPass reports whether [Pass] can give conn to another process.
 func CanPass(conn net.Conn) bool {
 	tcp, _ := unwrap(conn)
 	return PassesDescriptors && tcp != nil
@@ -50,7 +49,6 @@ func AwaitReceipt(control net.Conn) error {
 	return err
 }
 
-// Take waits for the next connection that is passed over control.
 func Take(control *net.UnixConn) (net.Conn, error) {
 	var message [passSize]byte
 	conn, err := readSocket(control, message[:])
