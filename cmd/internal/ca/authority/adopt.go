@@ -92,8 +92,7 @@ func (ed *Editor) manuallyIssued(certs []issued.Certificate) (found []issued.Cer
 	return found
 }
 
-// adoptCertificates adopts the manually issued certificates, and returns their names. It prefers the certificate that
-// a node is using to the latest one in the record.
+// adoptCertificates prefers the certificate that a node is using to the latest one in the record.
 func (ed *Editor) adoptCertificates() (adopted []string) {
 	for _, cert := range ed.manuallyIssued(slices.Concat(ed.certificates(), ed.recorded())) {
 		switch err := ed.draft.Adopt(cert.X509); {
@@ -126,7 +125,6 @@ func (ed *Editor) reportAdopted(adopted []string, isFirst bool) {
 	}
 }
 
-// adoptPolicy publishes the CA's "policy" file, provided that every live member already has the same policy.
 func (ed *Editor) adoptPolicy(ctx context.Context) error {
 	path := ed.file(identity.FilePolicy)
 	text, err := ed.readFile(identity.FilePolicy)

@@ -107,7 +107,6 @@ func (ed *Editor) checkSources() error {
 		"the command reached only %s, which the CA has revoked; pass --join the address of another server", display.Some(revoked)), identity.ErrRevoked)
 }
 
-// InUseAt reports whether the node at link has a charter.
 func InUseAt(ctx context.Context, link Link) bool {
 	answer, err := link.Charter(ctx, admin.CharterCall{Step: admin.StepIdentify})
 	return err == nil && len(answer.Bundle) > 0
@@ -229,8 +228,6 @@ func (ed *Editor) members() []trust.Report {
 	return append([]trust.Report{ed.cluster.Self}, ed.cluster.Nodes...)
 }
 
-// certificates returns the members' certificates. It includes that of the node that answered, unless that node uses a
-// temporary credential.
 func (ed *Editor) certificates() (all []issued.Certificate) {
 	reports := slices.Clone(ed.cluster.Nodes)
 	if self := ed.cluster.Self; self.Status != "" || !strings.HasPrefix(self.Name, issued.CredentialPrefix) {

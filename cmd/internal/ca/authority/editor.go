@@ -53,7 +53,6 @@ type Editor struct {
 	pending    []charter.Change // changes that the cluster's replica lacks
 }
 
-// HasCharter reports whether the CA in dir has signed a charter.
 func HasCharter(dir string) bool {
 	_, err := os.Lstat(filepath.Join(dir, charter.FileSigned))
 	return err == nil
@@ -109,7 +108,6 @@ func (ed *Editor) replaced() error {
 	return api.NewFault(api.CodeRefused, "", "the CA in "+ed.dir+" has been replaced; specify the directory of the new CA with --ca", charter.ErrReplaced)
 }
 
-// Close unlocks the directory.
 func (ed *Editor) Close() {
 	if ed.lock != nil {
 		ed.lock.Release()
@@ -147,7 +145,6 @@ func (ed *Editor) begin() error {
 		`with manually issued certificates, and "parley init" creates a new cluster`, ed.dir)
 }
 
-// sign signs the draft, without storing or publishing it.
 func (ed *Editor) sign() ([]byte, error) {
 	if since, known := ed.issuersRunningSince(); known {
 		ed.draft.CloseUnused(since)

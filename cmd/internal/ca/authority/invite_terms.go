@@ -36,7 +36,6 @@ func (ed *Editor) repeatedEntry(name string) (charter.Entry, bool) {
 	return charter.Entry{}, false
 }
 
-// formerTerms returns the tags and the role of the latest grant for a name, even if it was revoked.
 func (ed *Editor) formerTerms(name string) charter.Terms {
 	latest := ed.draft.State().LatestGrant(name)
 	return charter.Terms{Tags: tagMap(latest.Tags), Issuer: latest.Appointed != 0}
@@ -63,7 +62,6 @@ func (ed *Editor) termsFor(name string, r Request) charter.Terms {
 	return terms
 }
 
-// unspecified returns the settings in t that the request does not override.
 func (r Request) unspecified(t charter.Terms) charter.Terms {
 	if len(r.Tags) > 0 {
 		t.Tags = nil

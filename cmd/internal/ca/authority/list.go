@@ -72,9 +72,9 @@ func (r Row) Describe() string {
 type listing struct {
 	*Editor
 	rows    []Row
-	index   map[string]int  // position in rows, by name
-	alive   map[string]bool // by name
-	revoked []string        // entries in the old revocation lists that the charter lacks
+	index   map[string]int // position in rows, by name
+	alive   map[string]bool
+	revoked []string // entries in the old revocation lists that the charter lacks
 }
 
 // List returns a sorted row for everything in the charter, the member list and the CA's record.
@@ -120,7 +120,6 @@ func (l *listing) markPending() {
 	}
 }
 
-// recorded returns the latest certificate of each name in the CA's record, omitting those that a former CA signed.
 func (ed *Editor) recorded() (all []issued.Certificate) {
 	for _, name := range ed.record.Names() {
 		if cert, _ := ed.record.Latest(name); ed.hasSigned(cert) {

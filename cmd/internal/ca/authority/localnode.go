@@ -13,7 +13,6 @@ import (
 // "parley init" has both the CA and a node's identity, so it needs no Link: the editor compares and updates the
 // node's charter directly.
 
-// ErrOtherCluster means that a node does not belong to the CA.
 var ErrOtherCluster = errors.New("the node belongs to another CA")
 
 // SyncWithNode is like Sync, for a process that holds a node's identity. It updates only the CA and that node.
@@ -58,7 +57,7 @@ func (ed *Editor) InviteWithNode(id *identity.Identity, r Request) ([]charter.In
 	return invitations, err
 }
 
-// compareWithNode compares the CA's charter with the node's. It fails unless the node may receive the gossip key.
+// compareWithNode fails unless the node may receive the gossip key.
 func (ed *Editor) compareWithNode(id *identity.Identity) error {
 	bundle := friend.Of(id).Charter.State().MissingFrom(nil).Encode()
 	switch err := ed.draft.Merge(bundle); {
