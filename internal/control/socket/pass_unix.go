@@ -10,7 +10,6 @@ import (
 	"syscall"
 )
 
-// PassesDescriptors reports whether this system can pass a connection to another process.
 const PassesDescriptors = true
 
 func writeSocket(control *net.UnixConn, message []byte, conn syscall.Conn) error {
@@ -24,7 +23,6 @@ func writeSocket(control *net.UnixConn, message []byte, conn syscall.Conn) error
 	return cmp.Or(closed, err)
 }
 
-// readSocket fills message, and returns the connection that is attached to it.
 func readSocket(control *net.UnixConn, message []byte) (net.Conn, error) {
 	attached := make([]byte, syscall.CmsgSpace(4))
 	n, size, _, _, err := control.ReadMsgUnix(message, attached)

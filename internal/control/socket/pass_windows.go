@@ -6,7 +6,6 @@ import (
 	"syscall"
 )
 
-// PassesDescriptors reports whether this system can pass a connection to another process.
 const PassesDescriptors = false
 
 func writeSocket(*net.UnixConn, []byte, syscall.Conn) error { return errors.ErrUnsupported }

@@ -45,7 +45,6 @@ func CheckNotURL(path string) error {
 	return nil
 }
 
-// checkLength rejects a path that the kernel would truncate.
 func checkLength(path string) error {
 	limit := 107
 	if runtime.GOOS != "linux" && runtime.GOOS != "windows" {

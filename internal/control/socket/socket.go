@@ -137,7 +137,6 @@ func (b *binding) restore(token string) (l net.Listener, err error) {
 	return l, err
 }
 
-// openToGroup grants the group access to the socket, unless it already has access.
 func (b *binding) openToGroup() error {
 	if b.group == nil || b.group.hasAccess(b.path) {
 		return nil
@@ -256,7 +255,7 @@ func removeFile(path string) error {
 	return nil
 }
 
-// isSocket reports whether info describes a socket. Windows reports sockets as irregular files.
+// Windows reports sockets as irregular files.
 func isSocket(info fs.FileInfo) bool {
 	return info.Mode()&fs.ModeSocket != 0 || runtime.GOOS == "windows" && info.Mode()&fs.ModeIrregular != 0
 }

@@ -52,7 +52,6 @@ func Check(data []byte) error {
 	return nil
 }
 
-// stringLength returns the number of bytes before the closing quote.
 func stringLength(data []byte) (n int) {
 	for ; n < len(data) && data[n] != '"'; n++ {
 		if data[n] == '\\' {

@@ -64,7 +64,6 @@ type SyncMap[K comparable, V any] struct {
 	m  Map[K, V]
 }
 
-// Get returns the value of key, and marks it as used.
 func (s *SyncMap[K, V]) Get(key K, size int) (V, bool) {
 	s.mu.RLock()
 	v, isYoung := s.m.young[key]
@@ -83,7 +82,6 @@ func (s *SyncMap[K, V]) Put(key K, v V, size int) {
 	s.m.Put(key, v, size)
 }
 
-// Len returns the number of entries in both generations.
 func (s *SyncMap[K, V]) Len() int {
 	s.mu.RLock()
 	defer s.mu.RUnlock()

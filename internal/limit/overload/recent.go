@@ -29,7 +29,6 @@ type Recent struct {
 	episodes []Episode // the most recently active one is last
 }
 
-// Add records a shed call. If there are too many episodes, it evicts the least recently active one.
 func (r *Recent) Add(to, topic string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

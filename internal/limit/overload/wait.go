@@ -94,7 +94,6 @@ func (w *Wait) timeLeftLocked(now time.Time) time.Duration {
 	return left
 }
 
-// IsWaiting reports whether the call is still in its queue.
 func (w *Wait) IsWaiting() bool { return w != nil && w.isWaiting }
 
 // Start reports whether the call may take a free slot. If not, the queue must reject it with the error of Leave.

@@ -8,13 +8,12 @@ import (
 	"time"
 )
 
-// drainTime is how long Close waits for a logger that blocks.
 const drainTime = 5 * time.Second
 
 // Queue passes log lines to the user's handler on a separate goroutine. It is for lines that are logged under a lock,
 // where a handler that blocks or calls Parley would stall the node.
 type Queue struct {
-	To      *slog.Logger  // the user's logger
+	To      *slog.Logger
 	Dropped atomic.Uint64 // lines dropped because the queue was full or closed
 
 	mu     sync.Mutex
