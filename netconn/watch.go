@@ -26,8 +26,7 @@ type liveness struct {
 	silentSince time.Time // when the instance became both inactive and not alive; otherwise zero
 }
 
-// watch closes the connections whose peers are gone or no longer trusted. It runs while there are connections, until
-// Close.
+// watch closes the connections whose peers are gone or no longer trusted.
 func (n *Network) watch() {
 	ticker := time.NewTicker(watchInterval)
 	defer ticker.Stop()

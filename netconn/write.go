@@ -77,7 +77,6 @@ func (c *Conn) writeEnd(graceful bool) error {
 	return nil
 }
 
-// takeWriting acquires c.writing. It fails if the Conn is unusable or the write deadline has passed.
 func (c *Conn) takeWriting() error {
 	if !c.writing.tryTake() {
 		if err := c.awaitWriting(); err != nil {
