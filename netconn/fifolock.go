@@ -36,7 +36,6 @@ func (t *fifoLock) take(stop <-chan struct{}, due <-chan time.Time) bool {
 	return !t.dequeue(granted) // the lock may have been granted in the meantime
 }
 
-// enqueue returns a channel that is closed when the caller holds the lock.
 func (t *fifoLock) enqueue() chan struct{} {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -75,7 +75,6 @@ func (h *heldBody) rewind() bool {
 	return err == nil
 }
 
-// discard closes a body that was never used in an attempt.
 func (h *heldBody) discard() {
 	if h != nil {
 		_ = h.Close()

@@ -97,7 +97,6 @@ func (p *peers) noteConnected(node string, relayed bool, took, handshake time.Du
 	}
 }
 
-// slowThreshold returns how long a dial to node may take before it counts as slow.
 func (p *peers) slowThreshold(node string) time.Duration {
 	p.mu.Lock()
 	defer p.mu.Unlock()

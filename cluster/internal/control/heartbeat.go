@@ -33,7 +33,7 @@ func (c *Conn) IsLate() bool {
 	return !c.asked.IsZero() && min(time.Since(c.asked), time.Since(c.heard)) >= c.echoTimeLocked()
 }
 
-// echoTimeLocked returns how long an echo may take before it is overdue. c.mu is held.
+// echoTimeLocked requires c.mu.
 func (c *Conn) echoTimeLocked() time.Duration { return c.heartbeat/4 + 3*c.roundTrip }
 
 func (c *Conn) intervalLocked() time.Duration {

@@ -27,7 +27,6 @@ type metAt struct {
 	time time.Time
 }
 
-// NoteReached records that a dial of addr reached the named node.
 func (d *Dialer) NoteReached(name string, addr netip.AddrPort) {
 	r := d.Cluster.Current(name)
 	d.mu.Lock()
@@ -70,7 +69,6 @@ func (d *Dialer) isOnLink(addr netip.AddrPort) bool {
 	return underlay.IsOnLink(d.Transport.Network, addr.Addr())
 }
 
-// isOwn reports whether a dial of addr would reach this node itself.
 func (d *Dialer) isOwn(addr netip.AddrPort) bool {
 	bound := d.Transport.Bound
 	if !bound.Addr().IsUnspecified() || addr.Port() != bound.Port() {

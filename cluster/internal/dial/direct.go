@@ -140,7 +140,6 @@ func (d *Dialer) ask(ctx context.Context, q Request, addr netip.AddrPort, mayRel
 		return nil, err
 	}
 	if a.via == "" {
-		// The target itself answered.
 		d.noteTrip(q.To, firstLeg)
 		return conn, nil
 	}

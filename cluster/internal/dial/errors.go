@@ -48,7 +48,6 @@ func failedVia(via string, err error) error {
 	return &viaError{via, err}
 }
 
-// summarize combines the first error of a race with the most useful of the others.
 func summarize(errs []error) error {
 	errs = slices.DeleteFunc(errs, func(err error) bool { return err == errUntried })
 	errs = slices.Compact(errs)

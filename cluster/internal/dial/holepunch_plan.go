@@ -13,7 +13,6 @@ import (
 
 var punchBackoff = await.Backoff{Min: 10 * time.Second, Max: time.Hour}
 
-// punchState summarizes the results of hole punching with one leaf.
 type punchState int
 
 const (

@@ -15,7 +15,6 @@ import (
 // and gossip.
 var queuedDialRate = pace.Rate{Every: 60 * time.Millisecond, Burst: 48}
 
-// awaitHead returns when the caller is first in the named queue, or ctx is done.
 func (d *Dialer) awaitHead(ctx context.Context, name string) (done func()) {
 	release, err := d.queues.Acquire(ctx, name, 1)
 	if err != nil {

@@ -13,7 +13,6 @@ import (
 	"github.com/parley-mesh/parley/internal/net/underlay"
 )
 
-// These constants limit the connections that a node relays concurrently.
 const (
 	MaxRelayed        = 4096
 	MaxRelayedPerName = 256

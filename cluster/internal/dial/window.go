@@ -60,7 +60,6 @@ func (d *Dialer) throttle(addr netip.AddrPort) {
 	}
 }
 
-// slot is the permission for one dial.
 type slot struct {
 	isThrottled bool
 	release     func(isAnswered bool)

@@ -82,7 +82,6 @@ func (g *generations) remove(e entry) {
 	}
 }
 
-// dropBefore drops the generations that end at or before horizon, and reports whether any had entries.
 func (g *generations) dropBefore(horizon uint64) bool {
 	g.dropped = roundDown(horizon, minGeneration)
 	count := len(g.sums)

@@ -53,13 +53,11 @@ func (m *Owned) Slices(summary []byte, size int) (total int, next func() []byte)
 	}
 }
 
-// ownedDiff is a snapshot of the parts of an Owned map that a diff needs.
 type ownedDiff struct {
 	view
 	drafts map[uint64]*draft // by section ID
 }
 
-// draft holds the data from which one owner's parts are encoded.
 type draft struct {
 	claim
 	exact      bool

@@ -25,7 +25,6 @@ type claim struct {
 	sum   uint64
 }
 
-// covers reports whether e could have been written at or before the claim.
 func (c claim) covers(e entry) bool { return isAgeless(e) && e.Stamp <= c.stamp }
 
 type part struct {

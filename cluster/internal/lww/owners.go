@@ -55,7 +55,6 @@ func (m *Owned) sectionForLocked(owner Owner) *section {
 	return s
 }
 
-// checkListedLocked reports whether a section's owner is in the member list, and records its name.
 func (m *Owned) checkListedLocked(s *section) bool {
 	name, listed := m.roster(s.Instance)
 	if listed {
@@ -124,7 +123,6 @@ func (m *Owned) Maintain() Needs {
 	return needs
 }
 
-// review updates the state of each section, and returns the buffered parts that can now be applied.
 func (m *Owned) review() (waited []part) {
 	m.mu.Lock()
 	defer m.mu.Unlock()

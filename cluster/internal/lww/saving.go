@@ -59,7 +59,6 @@ func (s *savable) chunks(round uint64, appendHead func([]byte) []byte) iter.Seq[
 	}
 }
 
-// fillLocked appends entries to chunk, starting at the key from. It returns the first key that did not fit.
 func (s *savable) fillLocked(chunk, from []byte, round uint64) (filled, next []byte, more bool) {
 	for e := range s.table.Since(from, round) {
 		if len(chunk) >= chunkSize {

@@ -2,7 +2,6 @@ package lww
 
 import "time"
 
-// ownerState is an owner's status in the member list.
 type ownerState int
 
 const (
@@ -45,8 +44,7 @@ const (
 
 func (s *section) isComplete() bool { return s.held == s.sum }
 
-// isShared reports whether the section is included in summaries and diffs. A section whose keys were all deleted is
-// still included, because a peer may have missed the last deletion.
+// isShared is true even for a section whose keys were all deleted, because a peer may have missed the last deletion.
 func (s *section) isShared() bool { return s.state == present && s.stamp != 0 }
 
 func (s *section) hasManyTombstones() bool { return s.tombstoneBytes >= maxTombstoneBytes/4 }

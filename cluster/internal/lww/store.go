@@ -17,7 +17,6 @@ type view struct {
 
 func (v *view) clone(prefix []byte) view { return view{v.table.Clone(prefix), v.horizon} }
 
-// better returns whichever of shown and e readers would see.
 func (v *view) better(shown, e entry) entry {
 	if !e.Deleted && e.Stamp > v.horizon && beats(e, shown) {
 		return e
@@ -25,7 +24,6 @@ func (v *view) better(shown, e entry) entry {
 	return shown
 }
 
-// shown returns the entry that readers see for a key, or the zero entry.
 func (v *view) shown(key []byte) entry {
 	own, rival := v.lookUp(key, 0)
 	return v.better(rival, own)

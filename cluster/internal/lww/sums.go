@@ -54,7 +54,6 @@ func (s *sums) fold(count int) []uint64 {
 	return folded
 }
 
-// summary returns a summary with about one number per perSum entries.
 func (s *sums) summary(perSum int) []byte {
 	if s.entries == 0 {
 		return nil

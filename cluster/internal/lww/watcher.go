@@ -168,7 +168,6 @@ func (w *Watcher) nextOfQueue() (Event, bool) {
 	return Event{}, false
 }
 
-// readLocked returns a key's current state, and records that the reader has seen it.
 func (w *Watcher) readLocked(key string) Event {
 	delete(w.queued, key)
 	e := w.store.shown([]byte(key))

@@ -24,8 +24,6 @@ const protocolCertificates = "parley/certificates"
 
 const MaxFingerprints = 4096
 
-// FetchCertificates requests the wanted certificates from the node at addr, and adds those received to the identity's
-// cache.
 func (t *Transport) FetchCertificates(ctx context.Context, addr netip.AddrPort, wanted []identity.Fingerprint) error {
 	s, err := t.open(ctx, nil, addr.String(), t.StreamTimeout, protocolCertificates)
 	if err != nil {

@@ -177,7 +177,6 @@ func (d *distances) get(key string) distance {
 	return distance{}
 }
 
-// roundTripAt returns the latest round-trip time to any instance on host, or 0.
 func (d *distances) roundTripAt(host netip.Addr) time.Duration {
 	d.mu.Lock()
 	defer d.mu.Unlock()

@@ -228,7 +228,6 @@ const (
 	AlertOtherKind      = 80 // "internal error", from GetConfigForClient
 )
 
-// ReasonOf returns the text of an error from package identity, without the peer's name.
 func ReasonOf(err error) string {
 	if p, ok := errors.AsType[*identity.PeerError](err); ok {
 		return p.Err.Error()

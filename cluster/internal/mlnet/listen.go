@@ -55,7 +55,6 @@ func explainListen(bind netip.AddrPort, err error) error {
 	return fmt.Errorf("%s: %w", network, err)
 }
 
-// Cause strips the operation and the addresses from a package net error.
 func Cause(err error) error {
 	switch err.(type) {
 	case *net.OpError, *os.SyscallError:

@@ -8,7 +8,6 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 )
 
-// paddedProbes holds the recent probes from SendPadded, indexed by sequence number modulo the length.
 type paddedProbes struct {
 	mu     sync.Mutex
 	count  uint32

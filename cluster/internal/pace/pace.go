@@ -51,7 +51,6 @@ type Limiter struct {
 	swept     time.Time
 }
 
-// Allow reports whether an event for key is within the rate, and counts it if so.
 func (l *Limiter) Allow(key string, r Rate) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()

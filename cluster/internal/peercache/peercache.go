@@ -58,7 +58,6 @@ const (
 	Revoked // never stored
 )
 
-// Listed is a member list entry that is a candidate contact.
 type Listed struct {
 	Member
 	Rank  Rank

@@ -15,7 +15,6 @@ type Table struct {
 	foreign   map[uint16]int // reference counts of the ports that other processes serve
 }
 
-// Find returns this process's listener for port, if any. foreign reports whether ShareForeign has shared the port.
 func (t *Table) Find(port uint16) (l *underlay.Shared, foreign bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -111,7 +111,6 @@ func (r *Record) Behind() bool { return r.Revision > r.Fetched.Revision }
 // Signed reports whether the record has a seal, which is a signature together with its certificate.
 func (r *Record) Signed() bool { return r.Seal != nil }
 
-// Supersedes reports whether r is the newer of two instances of one name.
 func (r *Record) Supersedes(other *Record) bool {
 	return r.Epoch > other.Epoch || r.Epoch == other.Epoch && r.Instance > other.Instance
 }

@@ -118,7 +118,6 @@ func (t *Table) MemberlistHolds(key string) bool {
 
 func (t *Table) Gossiping() int { return t.Live - t.Leaves }
 
-// Used returns the number of instances that count against the member limit.
 func (t *Table) Used() int { return max(t.Gossiping(), len(t.InMemberlist)+1) }
 
 // MayHold reports whether the member limit allows memberlist to accept the instance.
@@ -291,7 +290,6 @@ func (t *Table) HasLeft(key string) bool {
 	return noted || t.instances[key] != nil && t.instances[key].Status == Left
 }
 
-// HasAddress reports whether the instance is at addr, or was when it recently left.
 func (t *Table) HasAddress(key string, addr netip.AddrPort) bool {
 	r := t.instances[key]
 	return r != nil && r.Addr == addr || t.goodbyes[key].addr == addr

@@ -30,7 +30,6 @@ type HostPort struct {
 
 func (h HostPort) IsName() bool { return h.Host != "" && !h.ip.IsValid() }
 
-// ParseRemote is like ParseHostPort, but also requires that the address can be dialed.
 func ParseRemote(text string, defaultPort int) (HostPort, error) {
 	h, err := ParseHostPort(text, defaultPort)
 	switch {

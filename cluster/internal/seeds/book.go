@@ -40,7 +40,6 @@ func (e *Entry) HasAnswered() bool { return !e.firstAnswer.IsZero() }
 
 func (e *Entry) IsFailing() bool { return e.Err != nil && !errors.Is(e.Err, ErrSelf) }
 
-// Schedule determines how often seeds are resolved.
 type Schedule struct {
 	Always  bool          // every seed is due
 	Routine time.Duration // interval between lookups of a working seed
@@ -124,7 +123,7 @@ func (b *Book) Keep(s Seed) {
 	}
 }
 
-// keepLocked adds s unless the book has it as an explicit seed. b.mu is held.
+// keepLocked requires b.mu.
 func (b *Book) keepLocked(s Seed) {
 	b.seeds = slices.DeleteFunc(b.seeds, func(e *Entry) bool { return e.Implicit && e.Text == s.Text })
 	if b.findLocked(s) == nil {

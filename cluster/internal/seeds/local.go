@@ -54,8 +54,6 @@ func HasDefaultRoute() bool {
 	return guess == DefaultRoute
 }
 
-// firstAddress picks an address, preferring private to public and IPv4 to IPv6. It skips loopback and link-local
-// addresses.
 func firstAddress(addrs []netip.Addr) (best netip.Addr) {
 	for _, ip := range addrs {
 		better := ip.IsPrivate() && !best.IsPrivate() || ip.IsPrivate() == best.IsPrivate() && ip.BitLen() < best.BitLen()

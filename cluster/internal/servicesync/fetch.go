@@ -110,8 +110,6 @@ func (f *Fetcher) run(ctx context.Context, name string, delay time.Duration) {
 	}
 }
 
-// ownerIfBehind returns the latest record for name if its services are outdated. Otherwise, it ends the fetch and
-// returns nil.
 func (f *Fetcher) ownerIfBehind(ctx context.Context, name string) *roster.Record {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -176,7 +174,6 @@ func (raw *Answer) Apply(owner *roster.Record) (set roster.Services, changes []c
 	case a.Base != 0 && a.Base != owner.Fetched.Revision:
 		return set, nil, fmt.Errorf("the response is based on revision %d instead of %d", a.Base, owner.Fetched.Revision)
 	case a.Base != 0:
-		// The answer contains only the changes since the fetched set.
 		set = owner.Fetched
 	}
 	if set, err = set.With(a.Revision, a.Services...); err == nil && set.Len() != a.Total {

@@ -11,7 +11,6 @@ const sliceSize = 64 << 10
 
 var errAskedTwice = errors.New("the peer sent two requests over one connection")
 
-// parseRequest decodes an Ask or an offer. A peer may send only one per connection.
 func (c *channel) parseRequest(body []byte) (wire.Ask, error) {
 	if c.hasRequest {
 		return wire.Ask{}, errAskedTwice

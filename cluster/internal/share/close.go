@@ -81,8 +81,6 @@ func (sh *Shared) keepHandingOver(ctx context.Context) error {
 	}
 }
 
-// awaitNextAttempt waits in steps of pause until some peer writes the state, or until Drain starts. It returns false if
-// ctx is done first.
 func (sh *Shared) awaitNextAttempt(ctx context.Context, pause time.Duration) bool {
 	for {
 		select {

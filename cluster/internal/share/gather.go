@@ -40,7 +40,6 @@ func (p *spreader) add(sh *Shared, bytes []byte) {
 	}
 }
 
-// send sends a batch of local changes down the broadcast tree.
 func (p *spreader) send(sh *Shared, b *batch) {
 	self := p.sharer.self.ID
 	if !sh.hasPeers() {

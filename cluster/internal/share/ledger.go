@@ -36,7 +36,6 @@ type ledger struct {
 	origins map[uint64]*progress
 }
 
-// progress records the changes that a state has from one origin.
 type progress struct {
 	have   uint64         // the state has all numbers up to this one
 	moved  time.Time      // when the last in-order change arrived, here or at the peer that it was fetched from
@@ -74,7 +73,6 @@ func (l *ledger) ofLocked(origin uint64) *progress {
 	return p
 }
 
-// advance adds numbers, and reports whether p.have has grown.
 func (p *progress) advance(numbers wire.Numbers) bool {
 	before := p.have
 	p.settle()
@@ -186,7 +184,6 @@ func (l *ledger) sample(isLive func(origin uint64) bool) (counts []wire.Count) {
 	return counts
 }
 
-// divideLocked splits the reportable origins into live and departed ones, and forgets departed ones beyond maxGone.
 func (l *ledger) divideLocked(isLive func(origin uint64) bool) (live, gone []uint64) {
 	for origin := range l.origins {
 		if isLive(origin) {

@@ -52,7 +52,6 @@ func (l *link) unanswered() (batches []*batch) {
 	return batches
 }
 
-// backlog returns the memory used by the batches that are still entirely unsent.
 func (l *link) backlog() (bytes int) {
 	for _, n := range l.ready {
 		for _, b := range n.waiting {

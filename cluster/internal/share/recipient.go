@@ -212,7 +212,7 @@ func (c *candidate) isViable() bool {
 	return c.cancel != nil || c.last.Sub(c.first) < giveUpTime && c.isAlive
 }
 
-// offerToNext starts an offer if one is due. Writers that have not responded are first given time to do so.
+// offerToNext first gives the writers that have not responded time to do so.
 func (s *search) offerToNext(ctx context.Context) {
 	c, running := s.nextOf(func(c *candidate) bool { return c.status != silent })
 	isDue := running == 0 || time.Since(s.lastOffer) >= offerTime
@@ -267,8 +267,6 @@ func (s *search) isOver() bool {
 	return !s.awaitsNonSharers()
 }
 
-// isCutOffFromLastMatch reports whether the writer that last had the state is unreachable, and no other writer has
-// responded that it is staying.
 func (s *search) isCutOffFromLastMatch() bool {
 	lastMatch := s.byInstance[s.lastMatch]
 	if lastMatch == nil || lastMatch.status != silent || lastMatch.err == nil {

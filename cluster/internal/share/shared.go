@@ -24,7 +24,6 @@ type Differ interface {
 	Diff(summary []byte) []byte
 }
 
-// Shared is one state of a Sharer.
 type Shared struct {
 	sharer *Sharer
 	name   string

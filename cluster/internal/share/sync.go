@@ -128,7 +128,6 @@ func forgetSome(asked map[uint64]bool, count int) {
 	}
 }
 
-// askWriters fetches from the writers that are not in asked, until the state is synced. It returns the last failure.
 func (sh *Shared) askWriters(asked map[uint64]bool) (failure error) {
 	for failure == nil && sh.ctx.Err() == nil { // repeat for writers that appeared in the meantime
 		writers := sh.unaskedWriters(asked)

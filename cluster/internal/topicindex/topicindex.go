@@ -107,7 +107,6 @@ func newEntry(text string, node wiring.TopicInstance) entry {
 
 func (e entry) hasStar() bool { return len(e.head) < len(e.text) }
 
-// texts is a set of entries, sorted by their heads.
 type texts struct {
 	tree    *btree.BTreeG[entry]
 	starred map[int]int // number of entries with a star, by head length

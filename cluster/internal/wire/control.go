@@ -367,7 +367,6 @@ func ParseEntry(b []byte) (Entry, error) {
 	return result(r, e)
 }
 
-// Addressed returns the body of a FrameMsg.
 func Addressed(key string, msg []byte) []byte { return append(appendShort(nil, key), msg...) }
 
 // CutAddressed splits the body of a FrameMsg. Both results are empty if it is truncated.

@@ -30,7 +30,6 @@ const (
 	KindEncrypted = 0xa1
 )
 
-// Labeled prefixes a packet or stream with the cluster name, if there is one.
 func Labeled(label string, b []byte) []byte {
 	if label == "" {
 		return b
