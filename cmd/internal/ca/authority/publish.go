@@ -17,7 +17,6 @@ import (
 	"github.com/parley-mesh/parley/internal/text/display"
 )
 
-// The member states, and "away" for an admitted node that is not alive.
 const (
 	stateAlive  = string(cluster.Alive)
 	stateFailed = string(cluster.Failed)
@@ -34,7 +33,6 @@ type Outcome struct {
 	Incomplete  error          // why Nodes may lack leaves
 }
 
-// Unconfirmed returns the members that have not confirmed receiving the charter.
 func (r Outcome) Unconfirmed() (names []string) {
 	for _, n := range r.Nodes {
 		if n.Error != "" {
@@ -100,7 +98,6 @@ func (ed *Editor) isOfPattern(m trust.Report) bool {
 	return charter.IsPattern(grant.Name)
 }
 
-// unpublished tells the user how to publish a saved charter, and returns a fault with the code of cause.
 func (ed *Editor) unpublished(cause error) error {
 	ed.notice(`the change is saved, but not in effect yet; publish it with "%s", adding --join HOST if no agent runs here`, ed.syncCommand())
 	ed.notice("if the CA is kept offline, copy the secret file %s into the identity directory of a running node, owned by the agent's user", ed.file(charter.FileSigned))

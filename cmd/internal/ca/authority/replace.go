@@ -141,7 +141,6 @@ func (ed *Editor) reportReplaced(dir string) {
 	ed.notice(`if the old CA was stolen, check "parley ca list" and "parley ca policy"; if they show a change that you did not make, create a new cluster`)
 }
 
-// FinishReplacing publishes the charter again, provided that this CA has replaced old.
 func (ed *Editor) FinishReplacing(ctx context.Context, old *identity.Authority) (Outcome, error) {
 	if !ed.succeeds(old) {
 		return Outcome{}, usage("the CA has already been replaced, but not by the one in %s; specify the current CA with --ca", ed.dir)

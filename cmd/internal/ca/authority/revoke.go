@@ -79,8 +79,6 @@ func (ed *Editor) revoke(subject string) error {
 	return ed.draft.Revoke(strings.TrimPrefix(subject, "node:"))
 }
 
-// oldRevocations returns the revocations that the charter lacks. They come from the "revoked" file and the published
-// revocation list.
 func (ed *Editor) oldRevocations() (entries []string, err error) {
 	text, err := ed.readFile(identity.FileRevoked)
 	c := ed.draft.State().Charter()
@@ -99,8 +97,7 @@ func (ed *Editor) oldRevocations() (entries []string, err error) {
 	return slices.Compact(entries), err
 }
 
-// importOldRevocations adds the result of oldRevocations to the draft. Each entry is imported only once, so a name
-// that is invited again stays admitted.
+// importOldRevocations imports each entry only once, so a name that is invited again stays admitted.
 func (ed *Editor) importOldRevocations() error {
 	entries, err := ed.oldRevocations()
 	if err != nil {

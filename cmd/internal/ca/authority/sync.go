@@ -61,7 +61,6 @@ func (ed *Editor) Pending() (changes []string) {
 	return slices.Compact(changes)
 }
 
-// PolicyIsPending reports whether the cluster is known to lack the policy that Policy returns.
 func (ed *Editor) PolicyIsPending() bool {
 	return slices.Contains(ed.pending, charter.Change{Kind: charter.ChangePolicy})
 }

@@ -109,7 +109,6 @@ func (ed *Editor) unusedInvitations(e charter.Entry) ([]charter.ID, error) {
 		`"parley ca revoke %[2]s" cancels it, and evicts any node that has used it`, uncertainty, e.Name)
 }
 
-// checkEnforcement returns a fault that lists the issuers which may still honour a withdrawn pattern invitation.
 func (ed *Editor) checkEnforcement() error {
 	var outdated, silent, problems []string
 	members := ed.members()

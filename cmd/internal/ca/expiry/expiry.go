@@ -9,7 +9,6 @@ import (
 // Stage classifies how close a certificate is to expiry.
 type Stage int
 
-// The stages, in order.
 const (
 	Far      Stage = iota
 	Due            // 30 days are left, or a third of the lifetime if that is less

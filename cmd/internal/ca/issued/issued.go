@@ -21,7 +21,6 @@ import (
 	"github.com/parley-mesh/parley/internal/storage/fsutil"
 )
 
-// File is the name of the record in the CA directory.
 const File = "issued"
 
 const (
@@ -33,13 +32,11 @@ const (
 	pemEnd    = "-----END "
 )
 
-// Certificate is a certificate together with its parsed name, serial number and tags.
 type Certificate struct {
 	*identity.Peer
 	X509 *x509.Certificate
 }
 
-// Record is the log of the certificates that a CA has issued.
 type Record struct {
 	// Complete is set if the record was started together with the CA and has no known gaps. It may still lack
 	// certificates that another copy of the directory issued.

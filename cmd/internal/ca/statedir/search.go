@@ -25,7 +25,6 @@ func Users() (all []User) {
 	return slices.Compact(all)
 }
 
-// Authority returns the default directory of the user's CA, which need not exist.
 func (u User) Authority() string { return filepath.Join(string(u), authorityDir) }
 
 // Nodes returns the user's default data directories, of all clusters. It skips directories that it cannot read.
