@@ -31,10 +31,8 @@ type kind struct {
 // further kinds share one limit.
 const maxKinds = 64
 
-// New returns a Log that writes at most one line of each kind per second.
 func New(to *slog.Logger) *Log { return NewLimited(to, 1, time.Second) }
 
-// NewLimited returns a Log that writes at most limit lines of each kind per interval.
 func NewLimited(to *slog.Logger, limit int, interval time.Duration) *Log {
 	return &Log{to: to, limit: limit, interval: interval, kinds: make(map[string]*kind)}
 }
@@ -59,7 +57,6 @@ func (l *Log) Line(kind string, level slog.Level, msg string, args ...any) {
 	l.to.Log(context.Background(), level, msg, args...)
 }
 
-// allow reports whether a line of this kind may be written now, and how many were suppressed before it.
 func (l *Log) allow(name string) (suppressed int, ok bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -83,7 +83,6 @@ func (c *Context) endWait() {
 	}
 }
 
-// Cancel cancels c with cause, unless it is already done.
 func (c *Context) Cancel(cause error) {
 	c.cancel(cause)
 	c.mu.Lock()
@@ -155,7 +154,6 @@ func SetRemote(ctx context.Context, isRemote bool) {
 	}
 }
 
-// IsRemote returns the value that was last passed to [SetRemote].
 func (c *Context) IsRemote() bool { return c.isRemote.Load() }
 
 // Pause stops the clock of the handler that ctx belongs to, if any, until resume is called.

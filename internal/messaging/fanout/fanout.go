@@ -15,14 +15,12 @@ import (
 	"github.com/parley-mesh/parley/internal/wiring"
 )
 
-// DefaultParallel is the number of concurrent calls if the user does not choose one.
 const DefaultParallel = 32
 
 // ErrSkipped is wrapped in the error of a node whose call was never started, because the context was done, or because
 // another node had failed or could still be running.
 var ErrSkipped = errors.New("not sent")
 
-// Plan specifies which nodes to call, and how.
 type Plan struct {
 	Nodes     []string         // calls start in this order
 	Unreached map[string]error // nodes that are reported as failed without a call
@@ -98,8 +96,7 @@ type run[T any] struct {
 	stopped atomic.Pointer[error] // the first reason why no further call may start
 }
 
-// callNodes starts calls until all have started or the run stops, and yields their results. It returns false if yield
-// returns false.
+// callNodes returns false if yield returns false.
 func (r *run[T]) callNodes(ctx context.Context, yield func(Result[T]) bool) bool {
 	var nextBatch <-chan time.Time
 	if share := r.batchShare(ctx); share > 0 {

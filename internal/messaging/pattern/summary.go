@@ -6,7 +6,6 @@ import (
 	"strings"
 )
 
-// Head returns the text before the first star of p, and whether p has one.
 func Head(p string) (head string, hasStar bool) {
 	head, _, hasStar = strings.Cut(p, "*")
 	return head, hasStar

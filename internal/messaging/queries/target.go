@@ -12,7 +12,6 @@ import (
 	"github.com/parley-mesh/parley/codec"
 )
 
-// AllNodes is the target that addresses the whole cluster.
 const AllNodes = "*"
 
 const MaxNames = 1000

@@ -37,7 +37,6 @@ type Table struct {
 	streaks atomic.Pointer[map[string]*Streak]
 }
 
-// Handled records a success, which clears the topic's streak.
 func (t *Table) Handled(topic string) {
 	if t == nil {
 		return
@@ -92,7 +91,7 @@ func (t *Table) FailedJob(topic, id, text string, notNow bool) {
 	}
 }
 
-// addLocked starts a streak. If the table is full, it evicts the least recently active one. t.mu is held.
+// addLocked starts a streak. t.mu is held.
 func (t *Table) addLocked(topic string, now time.Time) *Streak {
 	all := t.clone()
 	if len(all) == maxTopics && all[topic] == nil {
@@ -104,7 +103,6 @@ func (t *Table) addLocked(topic string, now time.Time) *Streak {
 	return all[topic]
 }
 
-// Streaks returns the streaks that were active within Retention, sorted by topic.
 func (t *Table) Streaks() (recent []Streak) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -24,5 +24,4 @@ func (j *Jobs) Add(id string) {
 	}
 }
 
-// Few reports whether there were failures, and all of them came from at most fewJobs jobs.
 func (j *Jobs) Few() bool { return len(j.ids) > 0 && !j.many }

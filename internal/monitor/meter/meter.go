@@ -49,13 +49,11 @@ type Histogram struct {
 	exact   int
 }
 
-// Reading is the content of a Histogram.
 type Reading struct {
 	Buckets [len(Bounds) + 1]uint64 // not cumulative; the last has no bound
 	Seconds float64                 // sum of all durations
 }
 
-// Span is a measurement in progress.
 type Span struct {
 	start  time.Duration // relative to origin
 	weight uint64        // 0 if the span is not timed
@@ -102,7 +100,6 @@ func (h *Histogram) Observe(d time.Duration) {
 	h.addLocked(max(d, 0), 1)
 }
 
-// Read returns the counts so far.
 func (h *Histogram) Read() Reading {
 	h.mu.Lock()
 	defer h.mu.Unlock()
