@@ -174,7 +174,6 @@ func (o *agentOptions) Flags(f *command.Flags) {
 	f.Config().Heading("Process")
 }
 
-// Run runs a node until it is shut down.
 func (o *agentOptions) Run(ctx context.Context, c *command.Invocation) error {
 	report := agent.FailureReporter()
 	err := o.run(ctx, c)

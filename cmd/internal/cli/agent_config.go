@@ -126,7 +126,6 @@ func (o *agentOptions) configOf(c *command.Invocation, member membership, log *s
 	return cfg, o.readHTTP(c, &cfg)
 }
 
-// outboxServers returns --outbox-at as one sorted list, whether it was given with commas, repeatedly or as an array.
 func (o *agentOptions) outboxServers() string {
 	return replication.Normalize(strings.Join(o.outboxAt, ","))
 }
@@ -235,7 +234,6 @@ func cleanName(host string) string {
 	return name[:min(len(name), codec.MaxName)]
 }
 
-// rereadConfig rereads the configuration file for a reload. Flags and environment variables still override the file.
 func rereadConfig(c *command.Invocation) (s agent.Settings, err error) {
 	var fresh agentOptions
 	again, err := c.Reload(&fresh)

@@ -18,8 +18,7 @@ func (k *eventHandlerKeys) Flags(f *command.Flags) {
 	f.Duration(&k.timeout, "timeout", "stop a run that takes longer than `TIME`; 0: no limit").Default(eventhandler.DefaultTimeout)
 }
 
-// eventHandlerTables describes the [[event-handler]] tables of the configuration file. The name "events" is taken,
-// because [events] holds the flag defaults of "parley events".
+// The table cannot be named "events", because [events] holds the flag defaults of "parley events".
 var eventHandlerTables = command.Table{
 	Name:    "event-handler",
 	Keys:    func() command.FlagSet { return new(eventHandlerKeys) },

@@ -18,8 +18,8 @@ const (
 // heap of a few megabytes is collected dozens of times a second, and each collection scans and shrinks all goroutine
 // stacks. An idle agent keeps the default, and the memory limit always applies.
 type gcPacer struct {
-	since     time.Time // the start of the current measurement
-	allocated uint64    // total bytes allocated when the measurement started
+	since     time.Time
+	allocated uint64 // total bytes allocated when the measurement started
 	isBusy    bool
 	percent   int
 }

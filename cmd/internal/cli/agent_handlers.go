@@ -15,7 +15,6 @@ import (
 	"github.com/parley-mesh/parley/pubsub"
 )
 
-// execGuesses are likely wrong names for the exec key. The error for one of them suggests exec.
 var execGuesses = []string{"command", "cmd", "run", "script"}
 
 // handlerOptions select the messages for "parley listen", "parley subscribe" or a [[handler]], and the command that

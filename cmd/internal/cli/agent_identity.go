@@ -152,7 +152,6 @@ func (o *agentOptions) planMembership() (m membership, err error) {
 	return m, checkCredentials(o.GossipOptions, o.invitation)
 }
 
-// openMembership loads the node's credentials, creating them first if necessary.
 func (o *agentOptions) openMembership(ctx context.Context, c *command.Invocation, log *slog.Logger) (m membership, err error) {
 	seeds := slices.Concat(o.join, o.retryJoin)
 	node := cluster.Config{DataDir: o.dataDir, RetryJoin: seeds, SeedCommand: seedCommands(seeds), Logger: log}
