@@ -37,7 +37,6 @@ type Server struct {
 	Remedy  string `json:"remedy,omitempty"`
 }
 
-// State classifies a server.
 type State string
 
 // The states of a server. Only Current counts toward Status.FailureTolerance.

@@ -26,7 +26,6 @@ type Row [3]string
 // reason.
 const Omitted = ""
 
-// Table exports values of the struct T.
 type Table[T any] struct {
 	descs   []*prometheus.Desc
 	series  []series
@@ -74,7 +73,6 @@ func (t *Table[T]) Sparse() *Table[T] {
 	return t
 }
 
-// expand returns the series that a Row's fields specify, and the names of their labels.
 func expand(fields string) (all []series, labels []string) {
 	all = []series{{}}
 	for step := range strings.SplitSeq(fields, ".") {

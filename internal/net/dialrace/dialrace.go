@@ -8,7 +8,6 @@ import (
 	"time"
 )
 
-// Attempt is one method of getting a connection.
 type Attempt[C io.Closer] struct {
 	Run           func(context.Context) (C, error) // must return soon after its context is done
 	FallbackDelay time.Duration                    // how long to wait before starting the next attempt in parallel

@@ -16,14 +16,12 @@ import (
 	"github.com/parley-mesh/parley/internal/auth/redact"
 )
 
-// The prefixes of seeds.
 const (
 	SRV  = "dns+srv://"
 	MDNS = "mdns://"
 	Exec = "exec:"
 )
 
-// Timeout bounds one search.
 const Timeout = 10 * time.Second
 
 // Source is a seed that resolves to a list of addresses.
@@ -90,7 +88,6 @@ func (f Finder) lookupSRV(ctx context.Context, name string) (found []string, err
 	return nil, err
 }
 
-// ErrInvitation means that the command of a seed has printed an invitation.
 var ErrInvitation = errors.New("the command printed an invitation, but a seed command must print addresses; " +
 	"save the invitation in a file and pass --retry-join file:PATH, or in Go set Config.Invitation")
 
@@ -114,7 +111,6 @@ func (f Finder) run(ctx context.Context, command string) ([]string, error) {
 	return nil, errors.New("the command printed no address")
 }
 
-// withoutSecrets replaces the error of a command if it may quote an invitation.
 func withoutSecrets(err error) error {
 	switch text := err.Error(); {
 	case redact.HasInvitation(text):
@@ -125,7 +121,6 @@ func withoutSecrets(err error) error {
 	return err
 }
 
-// splitOutput splits at white space and commas, and removes quotes and # comments.
 func splitOutput(output string) (found []string) {
 	for line := range strings.Lines(output) {
 		line, _, _ = strings.Cut(line, "#")

@@ -7,8 +7,6 @@ import (
 	"syscall"
 )
 
-// listenToGroup returns a socket for the multicast queries of l.
-//
 // The socket is bound to the multicast address. Package net would bind the wildcard address, and take the port's
 // unicast packets away from the machine's own responder, such as avahi (RFC 6762, 15.1).
 func (l link) listenToGroup() (*net.UDPConn, error) {

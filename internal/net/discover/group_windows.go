@@ -6,8 +6,8 @@ import (
 	"syscall"
 )
 
-// listenToGroup returns a socket for the multicast queries of l. To receive queries from this machine too, it enables
-// multicast loopback, which package net disables and which Windows applies to the receiver.
+// To receive queries from this machine too, listenToGroup enables multicast loopback, which package net disables and
+// which Windows applies to the receiver.
 func (l link) listenToGroup() (*net.UDPConn, error) {
 	conn, err := net.ListenMulticastUDP("udp", &l.iface, net.UDPAddrFromAddrPort(l.group()))
 	if err != nil {

@@ -34,7 +34,6 @@ const (
 	maxDatagram = 1 << 16
 )
 
-// link is an address of this machine, with its network and interface.
 type link struct {
 	netip.Prefix
 	iface net.Interface
@@ -194,7 +193,6 @@ func question() []byte {
 	return packet
 }
 
-// parseAnswer returns the address in a Responder's answer, if it belongs to cluster and is in l's network.
 func (l link) parseAnswer(packet []byte, cluster string) (netip.AddrPort, bool) {
 	var (
 		answer dns.Msg

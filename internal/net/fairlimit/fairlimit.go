@@ -19,12 +19,10 @@ func New(max int) Limiter { return Limiter{max: max, by: make(map[netip.Prefix]i
 
 func (p *Limiter) Full() bool { return p.taken >= p.max }
 
-// Taken returns the number of slots in use.
 func (p *Limiter) Taken() int { return p.taken }
 
 func (p *Limiter) Owners() int { return len(p.by) }
 
-// Fits reports whether owner may take n more slots.
 func (p *Limiter) Fits(owner netip.Prefix, n int) bool {
 	return p.taken+n <= p.max && (p.taken+n <= (p.max+1)/2 || p.by[owner] < max(1, p.max/16))
 }

@@ -55,7 +55,6 @@ func (e *StallError) Error() string {
 
 func (e *StallError) Unwrap() error { return e.Err }
 
-// minStall is how long a handshake must have waited to count as stalled.
 const minStall = time.Second
 
 // Interrupted returns the error for a handshake that ctx interrupted after the duration waited. The result is the cause
@@ -75,7 +74,6 @@ const (
 	AlertNoProtocol  = 120 // also sent by a node without a certificate that shares no gossip key with the client
 )
 
-// IsAlert reports whether the peer aborted the handshake with the given alert.
 func IsAlert(err error, alert tls.AlertError) bool {
 	op, ok := errors.AsType[*net.OpError](err)
 	return ok && op.Op == "remote error" && op.Err.Error() == alert.Error()

@@ -19,8 +19,7 @@ func BeginsProxyProtocol(r *bufio.Reader) bool {
 	return hasPrefix(r, "PROXY ") || hasPrefix(r, "\r\n\r\n\x00\r\nQUIT\n")
 }
 
-// hasPrefix reports whether r starts with prefix. It does not wait for bytes after the first mismatch, because the
-// peer may be waiting for a reply.
+// hasPrefix does not wait for bytes after the first mismatch, because the peer may be waiting for a reply.
 func hasPrefix(r *bufio.Reader, prefix string) bool {
 	for n := 1; n <= len(prefix); n++ {
 		if head, _ := r.Peek(n); string(head) != prefix[:n] {

@@ -6,7 +6,6 @@ import (
 	"unsafe"
 )
 
-// Supported reports whether this package works on this platform.
 const Supported = true
 
 // Read reads up to len(b) available bytes. It fails with EAGAIN if there are none.

@@ -4,7 +4,6 @@ package nonblock
 
 import "errors"
 
-// Supported reports whether this package works on this platform. Where it does not, the functions below fail.
 const Supported = false
 
 func Read(int, []byte) (int, error) { return 0, errors.ErrUnsupported }
