@@ -58,8 +58,6 @@ func (w recordWriter) Write(p []byte) (int, error) {
 	return len(p), w.handler.Handle(context.Background(), slog.NewRecord(time.Now(), w.level, text, 0))
 }
 
-// banner prints the node's name and addresses. It also prints how to join the node, unless the node may still become
-// a leaf.
 func (o *agentOptions) banner(c *command.Invocation, info api.Info, log *slog.Logger) {
 	if o.logsJSON() {
 		info.Stats = nil
@@ -111,7 +109,6 @@ func (o *agentOptions) banner(c *command.Invocation, info api.Info, log *slog.Lo
 	fmt.Fprint(c.Stderr, b.String())
 }
 
-// mayBecomeLeaf reports whether the agent could still become a leaf when it joins.
 func (o *agentOptions) mayBecomeLeaf(info api.Info) bool {
 	return info.Identity != nil && len(o.join)+len(o.retryJoin) > 0
 }

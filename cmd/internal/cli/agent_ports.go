@@ -14,7 +14,6 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
-// portKeys are the keys of a [[port]] table, which mirror the flags of "parley expose" or "parley connect --listen".
 type portKeys struct {
 	name string
 

@@ -15,7 +15,6 @@ func (o *clusterOptions) completeNodes(ctx context.Context, c *command.Invocatio
 	return o.fromMembers(ctx, c, targetsOf)
 }
 
-// completeNodes is clusterOptions.completeNodes for commands without --join.
 func (o *localOptions) completeNodes(ctx context.Context, c *command.Invocation) []string {
 	return (&clusterOptions{localOptions: *o}).completeNodes(ctx, c)
 }

@@ -10,7 +10,6 @@ import (
 
 // This file suggests Parley equivalents for the commands and flags of Serf, Consul, NATS, mosquitto and scp.
 
-// foreignCommands maps other tools' commands to the closest Parley command.
 var foreignCommands = map[string]string{
 	"reply": "listen --exec COMMAND --topic SUBJECT --group GROUP", "req": "request --topic SUBJECT @GROUP BODY",
 	"stream": "outbox", "consumer": "outbox", "kv": "map", "object": "cp",

@@ -80,8 +80,6 @@ const defaultAuthority = "ca"
 
 const defaultCluster = "parley"
 
-// findAuthority returns the CA directory to use. If dir is the default and contains no CA, it falls back to the CA that
-// "parley init" created.
 func findAuthority(c *command.Invocation, dir string) string {
 	if dir != defaultAuthority || c.Settings()["ca"].From.Given() || hasFile(dir, identity.FileAuthority) {
 		return dir

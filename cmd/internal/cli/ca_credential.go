@@ -24,8 +24,6 @@ import (
 // credentialLifetime is long enough for a cluster whose clocks are ahead of this machine's.
 const credentialLifetime = time.Hour
 
-// authenticatesAsCA reports whether --join was given without credentials, so that the command must issue itself a
-// certificate.
 func (o *editorOptions) authenticatesAsCA() bool {
 	return len(o.Join) > 0 && o.Identity == "" && o.KeyFile == "" && o.Key == ""
 }
