@@ -17,7 +17,6 @@ import (
 	"github.com/parley-mesh/parley/internal/text/display"
 )
 
-// editorOptions are the flags of the commands that work on the charter.
 type editorOptions struct {
 	clusterOptions
 	ca   string
@@ -87,7 +86,6 @@ func newEditor(ctx context.Context, c *command.Invocation, dir, cluster string, 
 	return openEditor(ctx, c, dir, cluster)
 }
 
-// links connects to the agent or seed that the flags select, or else to all local agents.
 func (o *editorOptions) links(ctx context.Context, c *command.Invocation) (links []authority.Link, disconnect func(), err error) {
 	if o.authenticatesAsCA() {
 		node, disconnect, err := o.dialAsCA(ctx, c)
@@ -150,7 +148,6 @@ func (o *editorOptions) confirm(c *command.Invocation, r authority.Outcome, what
 	return nil
 }
 
-// maxUnconfirmedRows limits the table of unconfirmed nodes. JSON output lists all of them.
 const maxUnconfirmedRows = 20
 
 // unconfirmedRows returns a table of the nodes that have not confirmed. Above maxUnconfirmedRows, nodes with the same

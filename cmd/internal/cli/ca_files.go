@@ -52,7 +52,6 @@ func readIdentityFile(path string) ([]byte, error) {
 	return fsutil.ReadRegular(path, maxIdentityFile)
 }
 
-// writeIdentityFile replaces a file in a CA or identity directory, unless nodes would reject its size.
 func writeIdentityFile(path string, mode fs.FileMode, b []byte) error {
 	if len(b) > maxIdentityFile {
 		return fmt.Errorf("%s would exceed 1 MiB, which nodes reject; delete the entries for expired certificates", path)

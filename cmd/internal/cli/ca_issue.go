@@ -203,7 +203,6 @@ func (r *issuing) last(name string) (last issued.Certificate, found bool) {
 	return last, found
 }
 
-// renewal returns leaf with the settings of last, except those that flags override.
 func (r *issuing) renewal(last issued.Certificate, leaf identity.Leaf) identity.Leaf {
 	switch had, gets := tagText(last.Tags), tagText(leaf.Tags); {
 	case len(last.Tags) == 0:

@@ -43,8 +43,6 @@ func (o *caListOptions) Run(ctx context.Context, c *command.Invocation) error {
 	})
 }
 
-// checkRead returns an error if the user selected a cluster and it is unreachable. Otherwise a read-only command can
-// use the CA directory alone.
 func (o *editorOptions) checkRead(c *command.Invocation, editor *authority.Editor) error {
 	err := editor.Offline()
 	if err != nil && o.targetSource().Given() {
