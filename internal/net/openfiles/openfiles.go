@@ -8,14 +8,12 @@ import (
 	"syscall"
 )
 
-// LimitError reports that nearly all file descriptors are in use.
 type LimitError struct{ Limit int }
 
 func (e *LimitError) Error() string {
 	return fmt.Sprintf("the process is close to its limit of %d open files; raise it with ulimit -n or LimitNOFILE", e.Limit)
 }
 
-// Check keeps 1/reservedFraction of the descriptors free.
 const reservedFraction = 16
 
 // Check returns a *LimitError if conn, which was just accepted, has one of the last descriptors of the process. The
@@ -28,7 +26,7 @@ func Check(conn net.Conn) error {
 	return nil
 }
 
-// Descriptor returns the number of conn's file descriptor. It reports false if conn has none, or is closed.
+// Descriptor reports false if conn has no file descriptor, or is closed.
 func Descriptor(conn net.Conn) (descriptor int, ok bool) {
 	socket, ok := conn.(syscall.Conn)
 	if !ok {

@@ -63,7 +63,6 @@ func start(file *os.File) *Watch {
 	return w
 }
 
-// read discards the kernel's messages until the file fails or is closed.
 func (w *Watch) read(ctx context.Context) {
 	buf := make([]byte, 4<<10)
 	for w.IsLive() {

@@ -22,7 +22,6 @@ const (
 	maxAnswer = 16 << 10 // status lines and headers
 )
 
-// HTTP statuses that have specific advice.
 const (
 	statusForbidden    = 403
 	statusUnauthorized = 401 // some proxies send this for a wrong password

@@ -25,7 +25,6 @@ const (
 	maxNames      = 4096        // beyond this, a new address evicts a random one
 )
 
-// Lookup has the signature of net.Resolver.LookupNetIP.
 type Lookup = func(ctx context.Context, network, host string) ([]netip.Addr, error)
 
 // name is the DNS name from which an address was resolved.

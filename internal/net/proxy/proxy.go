@@ -97,7 +97,6 @@ func (m machine) DialFrom(ctx context.Context, local, to netip.AddrPort) (net.Co
 	return m.proxy.dial(ctx, to)
 }
 
-// isDirect reports whether a destination is dialed without the proxy.
 func (p *Proxy) isDirect(to netip.AddrPort) bool {
 	ip := to.Addr().Unmap()
 	if placeholders.Contains(ip) {

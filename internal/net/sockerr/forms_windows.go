@@ -2,7 +2,6 @@ package sockerr
 
 import "syscall"
 
-// winsock maps the constants of package syscall to the errors of Winsock.
 var winsock = map[syscall.Errno][]syscall.Errno{
 	syscall.EACCES:        {10013},       // WSAEACCES
 	syscall.EMFILE:        {10024},       // WSAEMFILE

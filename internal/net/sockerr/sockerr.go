@@ -9,7 +9,6 @@ import (
 	"syscall"
 )
 
-// InUse reports whether another socket has the address.
 func InUse(err error) bool { return is(err, syscall.EADDRINUSE) }
 
 // NotLocal reports whether the address does not belong to this machine.
@@ -18,7 +17,6 @@ func NotLocal(err error) bool { return is(err, syscall.EADDRNOTAVAIL) }
 // Denied reports whether the system forbids the address. On Windows that means a reserved port.
 func Denied(err error) bool { return is(err, syscall.EACCES) }
 
-// Refused reports whether nothing listens at the dialed address.
 func Refused(err error) bool { return is(err, syscall.ECONNREFUSED) }
 
 func NoRoute(err error) bool { return is(err, syscall.ENETUNREACH) }

@@ -24,7 +24,6 @@ func ReportOverload(conn net.Conn) {
 	_, _ = conn.Write(overloadAlert) // the caller closes conn either way
 }
 
-// OverloadDetector wraps a dialed connection, and detects the alert that ReportOverload writes.
 type OverloadDetector struct {
 	net.Conn
 	first []byte

@@ -9,7 +9,6 @@ import (
 	"github.com/parley-mesh/parley/internal/net/fairlimit"
 )
 
-// Reasons why a listener has no slot.
 var (
 	ErrHandshakes  = errors.New("too many handshakes")
 	ErrConnections = errors.New("too many connections")
@@ -72,7 +71,6 @@ func (s *Slots) beginHandshakeLocked(from net.Addr) error {
 	return err
 }
 
-// EndHandshake releases a handshake slot.
 func (s *Slots) EndHandshake(from net.Addr) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -94,7 +92,6 @@ func (s *Slots) Take(from net.Addr, name string) error {
 	return nil
 }
 
-// Release releases a connection slot.
 func (s *Slots) Release(from net.Addr, name string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -16,13 +16,11 @@ import (
 // retransmits for 15 minutes. TCP_USER_TIMEOUT shortens that, but also disconnects a live peer that stops reading, so
 // it is used only where the peer must always read. Where back-pressure is allowed, Watch examines TCP_INFO instead.
 
-// KeepAlive sends three probes, 5 s apart, after 15 s of silence.
 var KeepAlive = net.KeepAliveConfig{Enable: true, Idle: 15 * time.Second, Interval: 5 * time.Second, Count: 3}
 
 // VanishTime is how long a host may leave packets unacknowledged before it is considered gone.
 const VanishTime = 30 * time.Second
 
-// ErrVanished is the error for a connection whose peer's host no longer responds.
 var ErrVanished = errors.New("the peer's host stopped acknowledging packets")
 
 // WatchHost detects a vanished host on a plain connection: with keep-alive while the connection is idle, and with
@@ -67,7 +65,6 @@ func SetKeepAlive(conn net.Conn, config net.KeepAliveConfig) {
 	}
 }
 
-// Progress returns the delivery status of the bytes that were written to conn.
 func Progress(conn net.Conn) (_ underlay.Progress, known bool) {
 	switch c := conn.(type) {
 	case *underlay.Spliced:
