@@ -142,7 +142,6 @@ type endpoint struct {
 	URL     string `json:"url"`
 }
 
-// endpoints returns a node's plain endpoints, then its named SP services, then all other services.
 func endpoints(m api.Member) []endpoint {
 	var own, named, rest []endpoint
 	for _, service := range slices.Sorted(maps.Keys(m.Services)) {
@@ -166,7 +165,6 @@ func endpoints(m api.Member) []endpoint {
 // spRoles are the roles that occur in service names, see sp.ServiceName.
 var spRoles = []string{"bus", "pair", "pair1", "pub", "pull", "push", "rep", "req", "respondent", "star", "sub", "surveyor"}
 
-// findEndpoint returns the endpoint called name. name may omit the /ROLE suffix if that is unambiguous.
 func findEndpoint(m api.Member, name string) (endpoint, error) {
 	e, err := findListedEndpoint(m, name)
 	mailbox := []string{unicast.ServiceRep, unicast.ServicePull, unicast.ServicePlainRep, unicast.ServicePlainPull}

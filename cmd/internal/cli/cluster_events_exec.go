@@ -48,13 +48,11 @@ func (o *eventsOptions) runCommand(ctx context.Context, c *command.Invocation) e
 	})
 }
 
-// eventSource adapts an agent's control socket to eventhandler.Source.
 type eventSource struct {
 	*admin.Client
 	follower *follower
 }
 
-// AwaitJoin waits until the agent is ready, and prints the reason if that takes long.
 func (s eventSource) AwaitJoin(ctx context.Context) error {
 	f := s.follower
 	explainAt, explained := time.Now().Add(time.Second), false // an ordinary restart needs no explanation

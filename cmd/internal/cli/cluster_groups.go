@@ -82,7 +82,6 @@ func (o *groupsOptions) Run(ctx context.Context, c *command.Invocation) error {
 	})
 }
 
-// print writes the members and the stored jobs. storedErr is the error from counting the jobs, if any.
 func (o *groupsOptions) print(c *command.Invocation, members []api.GroupMember, stored backlog.Summary, storedErr error) error {
 	if storedErr != nil {
 		c.Notice("warning: stored jobs are not shown: %s", display.Line(storedErr.Error()))
@@ -115,8 +114,6 @@ func (o *groupsOptions) print(c *command.Invocation, members []api.GroupMember, 
 	return nil
 }
 
-// noGroupsText explains an empty list of groups. If s has a group, the text adds that subscription groups are listed by
-// another command.
 func noGroupsText(s api.Subscription) string {
 	text := `no reachable node is in a group; start a worker with "parley listen --group NAME --exec COMMAND"`
 	if s.Group != "" {

@@ -192,7 +192,6 @@ func (o *membersOptions) rows(members []api.Member) [][]cell {
 	return rows
 }
 
-// memberSummary formats the member counts. Leaves that are away are not counted as failed.
 func memberSummary(n api.MemberCounts) string {
 	summary := sprintf("%d alive, %d left, %d failed", n.Alive, n.Left, n.Failed-n.Away)
 	if n.Away > 0 {
