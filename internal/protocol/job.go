@@ -23,7 +23,6 @@ func SharedJobNumber(local uint64, hasOptions bool) uint64 {
 
 func IsSharedJob(number uint64) bool { return number&sharedJobBit != 0 }
 
-// HasJobOptions reports whether number belongs to a job rather than a plain message; see [FirstJobNumber].
 func HasJobOptions(number uint64) bool {
 	if IsSharedJob(number) {
 		return number&plainJobBit == 0

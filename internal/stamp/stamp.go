@@ -11,7 +11,7 @@ var (
 	// v0.3.0+snapshot.20260102030405.g0123456.
 	Version string
 	Commit  string
-	// Time is the time of that commit, in RFC 3339.
+	// Time is the time of the commit, in RFC 3339.
 	Time string
 	// Modified is "true" if the sources differed from the commit.
 	Modified string

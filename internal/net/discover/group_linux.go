@@ -7,8 +7,8 @@ import (
 	"syscall"
 )
 
-// The socket is bound to the multicast address. Package net would bind the wildcard address, and take the port's
-// unicast packets away from the machine's own responder, such as avahi (RFC 6762, 15.1).
+// listenToGroup binds its socket to the multicast address. Package net would bind the wildcard address, and take the
+// port's unicast packets away from the machine's own responder, such as avahi (RFC 6762, 15.1).
 func (l link) listenToGroup() (*net.UDPConn, error) {
 	family := syscall.AF_INET6
 	if l.Addr().Is4() {

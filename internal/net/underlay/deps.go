@@ -5,7 +5,7 @@ func PathsOf(router Router) Paths {
 	return paths
 }
 
-// InspectorOf returns the Inspector of a cluster's router. It panics for any other router.
+// InspectorOf panics unless router is a cluster's router.
 func InspectorOf(router Router) Inspector { return router.(Inspector) }
 
 // LineagesOf returns router as Lineages. For a router that is not a cluster's, every lineage is empty.

@@ -7,7 +7,6 @@ type Lineage struct {
 	Unknown bool     // the queried instance is not Current, in Former, or a known observer
 }
 
-// Lineages is a Router that knows which instances of a name were replaced.
 type Lineages interface {
 	Lineage(name string, instance uint64) Lineage
 }

@@ -75,7 +75,6 @@ var ErrRelayFull = errors.New("it has reached its limit of relayed connections f
 // destination.
 var ErrNoRoute = errors.New("no route to the destination")
 
-// RouteKind describes how a connection was made.
 type RouteKind string
 
 const (
@@ -86,7 +85,6 @@ const (
 	RouteRelayed  RouteKind = "relayed"   // a home or another member relays the bytes
 )
 
-// Route describes how a node is reached.
 type Route struct {
 	Kind RouteKind
 	Addr netip.AddrPort // the node's address as seen from here; zero with RouteRelayed
@@ -104,7 +102,6 @@ type Machine interface {
 	DialFrom(ctx context.Context, local, to netip.AddrPort) (net.Conn, error)
 }
 
-// NetworksOf returns the Networks of network if it is a Machine, and otherwise nil.
 func NetworksOf(network Network) []netip.Prefix {
 	if machine := MachineOf(network); machine != nil {
 		return machine.Networks()

@@ -45,12 +45,10 @@ type Spliced struct {
 
 func (s *Spliced) CloseWrite() error { return CloseWrite(s.Conn) }
 
-// HalfCloser is a connection that can close its sending direction.
 type HalfCloser interface{ CloseWrite() error }
 
 var _ HalfCloser = (*Spliced)(nil)
 
-// CloseWrite closes the sending direction of conn, or returns errors.ErrUnsupported if conn cannot do that.
 func CloseWrite(conn net.Conn) error {
 	if half, ok := conn.(HalfCloser); ok {
 		return half.CloseWrite()
@@ -58,7 +56,6 @@ func CloseWrite(conn net.Conn) error {
 	return errors.ErrUnsupported
 }
 
-// ClosedConn is a stream of a Network that can report whether this end has closed it.
 type ClosedConn interface{ IsClosed() bool }
 
 // IsClosed reports whether this side has closed a connection that a Network made. A connection that cannot report

@@ -25,9 +25,9 @@ const (
 
 // Window is the state of one sender. The zero value is ready to use. It is not safe for concurrent use.
 type Window struct {
-	inFlight int           // bytes sent but not answered
-	messages int           // number of messages in flight
-	answered uint64        // total bytes answered
+	inFlight int // bytes sent but not answered
+	messages int
+	answered uint64
 	rate     float64       // bytes per second
 	answer   time.Duration // response time without queueing caused by this sender
 	path     time.Duration // see SetRoundTrip
@@ -42,7 +42,6 @@ type Mark struct {
 	limited  bool   // at least half of the window was in use, so a low rate reflects the link
 }
 
-// Size returns the current window, in bytes.
 func (w *Window) Size() int {
 	// Add only a quarter to w.path, which is enough to compete with other traffic. w.path includes this sender's own
 	// queue, so a larger multiple would never limit that queue, and TCP's slow start would overflow the link's buffer.
@@ -72,7 +71,6 @@ func (w *Window) Sent(bytes int) Mark {
 	return m
 }
 
-// Answered records the answer to a message.
 func (w *Window) Answered(m Mark) {
 	w.Lost(m)
 	w.answered += uint64(m.bytes)
