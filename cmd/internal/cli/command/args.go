@@ -141,8 +141,6 @@ type unknownFlag struct {
 
 func (e unknownFlag) Error() string { return "unknown flag " + strconv.Quote(e.typed) }
 
-// explainUnknown returns the error for an unknown flag. It suggests a related subcommand that has the flag, or a
-// similar flag of c.
 func (p *Program) explainUnknown(e unknownFlag, c *Command) error {
 	known, top := flagsByName(c), c.top()
 	seeHelp := "see " + strconv.Quote("parley help "+c.Path())

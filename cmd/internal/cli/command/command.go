@@ -68,7 +68,6 @@ type Options interface {
 	Run(ctx context.Context, c *Invocation) error
 }
 
-// New returns a new T. New[T] is a value for [Command.Options].
 func New[T any, P interface {
 	*T
 	Options
@@ -99,7 +98,6 @@ func (c *Command) words() []string { return strings.Fields(c.Path()) }
 
 func (c *Command) fullName() string { return "parley " + c.Path() }
 
-// top returns the top-level command that c is or belongs to.
 func (c *Command) top() *Command {
 	if c.parent == nil {
 		return c
@@ -119,7 +117,6 @@ func (c *Command) hasName(word string) bool {
 	return c.Name == word || slices.Contains(c.Aliases, word)
 }
 
-// visibleFlags returns the flags that the help shows: CommonFlags in their order, then the others as declared.
 func (c *Command) visibleFlags() []*flag {
 	rank := func(f *flag) int {
 		if i := slices.Index(c.CommonFlags, f.name); i >= 0 {
@@ -170,7 +167,6 @@ func flagsByName(commands ...*Command) map[string]*flag {
 	return known
 }
 
-// allFlagsByName is like flagsByName, but includes subcommands.
 func allFlagsByName(commands ...*Command) map[string]*flag {
 	return flagsByName(withSubcommands(commands...)...)
 }

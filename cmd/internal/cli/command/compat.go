@@ -5,7 +5,6 @@ import "strings"
 // completionFlag is the last argument in requests from the completion scripts of older releases.
 const completionFlag = "--generate-bash-completion"
 
-// oldCompletionRequest parses a request from the completion script of an older release.
 func oldCompletionRequest(args []string) (before []string, current string, ok bool) {
 	// Older scripts pass the word under the cursor only if it is a flag.
 	before = args[1 : len(args)-1]

@@ -82,7 +82,6 @@ type schema struct {
 	tables []Table
 }
 
-// readConfig reads a configuration file. A key that belongs to no flag is an error.
 func (p *Program) readConfig(path string) (configFile, error) {
 	s := schema{keys: make(map[string]*flag), tables: p.Tables}
 	for _, c := range withSubcommands(p.Commands...) {

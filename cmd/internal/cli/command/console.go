@@ -108,7 +108,6 @@ func (c *Console) PrintBody(body []byte) error {
 	return err
 }
 
-// PrintBodyLine is like PrintBody, but appends a newline.
 func (c *Console) PrintBodyLine(body []byte) error {
 	if c.buffer == nil || c.terminal {
 		return c.PrintBody(append(body[:len(body):len(body)], '\n'))
@@ -117,7 +116,6 @@ func (c *Console) PrintBodyLine(body []byte) error {
 	return c.buffer.WriteByte('\n')
 }
 
-// AwaitsJSON reports whether --json is set and no record has been printed yet.
 func (c *Console) AwaitsJSON() bool { return c.json && !c.wroteJSON.Load() }
 
 // HasInput reports whether standard input is a pipe or a redirected file. It returns false for a terminal, another

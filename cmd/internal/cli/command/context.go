@@ -178,7 +178,7 @@ func (c *Console) unknownContext(name string) error {
 	return Usage("there is no context %q in %s%s", name, dir, suggest.Hint(name, all, `"parley context ls" lists them`))
 }
 
-// contextDir returns the directory of the context files. It honors XDG_CONFIG_HOME on every system.
+// contextDir honors XDG_CONFIG_HOME on every system.
 func (c *Console) contextDir() (dir string, err error) {
 	dir = c.Getenv("XDG_CONFIG_HOME")
 	if !filepath.IsAbs(dir) {
