@@ -4,5 +4,4 @@ package filelock
 
 import "errors"
 
-// ErrLocked is returned by Acquire if another process holds the lock.
 var ErrLocked = errors.New("locked by another process")

@@ -19,7 +19,6 @@ type Disk interface {
 	SyncDir(dir string) error
 }
 
-// File is an open file of a [Disk]. *os.File implements it.
 type File interface {
 	io.ReadWriteCloser
 	io.WriterAt
@@ -33,7 +32,6 @@ type File interface {
 	Sync() error
 }
 
-// OS is the [Disk] of the operating system.
 type OS struct{}
 
 func (OS) OpenFile(path string, flag int, mode fs.FileMode) (File, error) {

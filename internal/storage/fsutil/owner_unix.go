@@ -7,7 +7,6 @@ import (
 	"syscall"
 )
 
-// chownToDirOwner transfers a file that root has created to the owner of dir.
 func chownToDirOwner(dir string, f File) {
 	info, err := os.Stat(dir)
 	if err != nil || os.Geteuid() != 0 {

@@ -8,7 +8,6 @@ import (
 	"os"
 )
 
-// Units for limits.
 const (
 	KiB = 1 << 10
 	MiB = 1 << 20

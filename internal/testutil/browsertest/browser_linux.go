@@ -73,7 +73,6 @@ type Reply struct {
 	Result              struct{ Value any }
 }
 
-// Call sends a command of the DevTools protocol and returns its result.
 func (b *Browser) Call(method string, params Object) Reply {
 	b.Helper()
 	b.id++
@@ -106,7 +105,6 @@ func (b *Browser) Call(method string, params Object) Reply {
 	}
 }
 
-// Eval evaluates script in the page and returns its value.
 func (b *Browser) Eval(script string) any {
 	b.Helper()
 	return b.Call("Runtime.evaluate", Object{"expression": script}).Result.Value

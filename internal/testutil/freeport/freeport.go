@@ -84,7 +84,6 @@ func Find() (string, error) {
 	return b.next()
 }
 
-// Addr is like Find, but fails the test on an error.
 func Addr(t testing.TB) string {
 	t.Helper()
 	addr, err := Find()
@@ -94,7 +93,6 @@ func Addr(t testing.TB) string {
 	return addr
 }
 
-// Port is like Addr, but returns only the port.
 func Port(t testing.TB) string {
 	t.Helper()
 	_, port, _ := net.SplitHostPort(Addr(t))

@@ -32,7 +32,6 @@ func LibraryAllocs(t testing.TB, input int, f func()) {
 	Allocs(t, input, f)
 }
 
-// AllocsWithin is like Allocs with an explicit limit in bytes.
 func AllocsWithin(t testing.TB, limit int, f func()) {
 	t.Helper()
 	if estimateAllocs(f) <= uint64(limit) || raceEnabled {

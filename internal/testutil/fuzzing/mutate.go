@@ -54,7 +54,6 @@ func size(input []any) (n int) {
 	return n
 }
 
-// mutate returns a copy of input with one to four changes.
 func mutate(r *rand.Rand, input []any) []any {
 	mutant := slices.Clone(input)
 	for range 1 + r.IntN(4) {

@@ -32,7 +32,6 @@ func (c Crash) String() string {
 	return fmt.Sprintf("lost [%s]%s", strings.Join(losses, ", "), c.tear)
 }
 
-// crashes yields the results of a power loss after the given changes.
 func crashes(changes []*change) iter.Seq[Crash] {
 	return func(yield func(Crash) bool) {
 		if !yield(Crash{survivors: changes}) {
@@ -101,7 +100,6 @@ func tearPositions(c *change, isOverwrite bool) []int {
 	return slices.Compact([]int{size / 2, size - 1})
 }
 
-// crashWith returns the crash in which changes[i] has the given fate, and the other unsynced changes are kept or lost.
 func crashWith(changes []*change, i int, f fate, keepsEarlier, keepsLater bool) Crash {
 	crash := Crash{TearsSector: f.tearsSector, HasHole: f.hasHole, tear: f.tear}
 	isIncomplete := make(map[*inode]bool)

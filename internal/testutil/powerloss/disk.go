@@ -10,7 +10,6 @@ import (
 	"github.com/parley-mesh/parley/internal/storage/fsutil"
 )
 
-// Op is a kind of operation on a [Disk].
 type Op string
 
 // The operations after which a power loss is simulated. Open changes nothing, but can be made to fail.
@@ -59,7 +58,6 @@ func (d *Disk) injectedError(op Op, path string) error {
 	return d.Fail(op, path)
 }
 
-// do performs the real operation, and records c if that succeeds.
 func (d *Disk) do(c *change, operation func() error) error {
 	if err := d.injectedError(c.op, c.path); err != nil {
 		return err
@@ -151,7 +149,6 @@ func (d *Disk) Remove(path string) error {
 	return d.do(c, func() error { return os.Remove(path) })
 }
 
-// RemoveAll implements fsutil.Disk. It removes one file at a time.
 func (d *Disk) RemoveAll(path string) error {
 	children, _ := os.ReadDir(path) // Remove reports the error
 	for _, child := range children {
@@ -189,5 +186,4 @@ func (d *Disk) SyncDir(dir string) error {
 // each image.
 type NoSync struct{ fsutil.OS }
 
-// SyncDir does nothing.
 func (NoSync) SyncDir(string) error { return nil }
