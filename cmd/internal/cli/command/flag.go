@@ -26,7 +26,6 @@ type Completer func(ctx context.Context, c *Invocation) []string
 
 func (f *Flags) CompleteArgs(complete Completer) { f.completeArgs = complete }
 
-// HideAll hides the flags declared so far from the help.
 func (f *Flags) HideAll() {
 	for _, d := range f.all {
 		d.hidden = true
@@ -86,7 +85,6 @@ func (f Flag[T]) Default(value T) Flag[T] {
 	return f
 }
 
-// Source records the source of the flag's value in *from.
 func (f Flag[T]) Source(from *Source) Flag[T] {
 	f.d.source = from
 	return f
@@ -180,7 +178,6 @@ type flag struct {
 
 func (f *flag) names() []string { return append([]string{f.name}, f.aliases...) }
 
-// takesValue reports whether the flag takes a value. It returns false for a nil flag.
 func (f *flag) takesValue() bool {
 	if f == nil {
 		return false

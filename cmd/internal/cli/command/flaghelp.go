@@ -6,7 +6,6 @@ import (
 	"strings"
 )
 
-// defaultHeading is the heading of flags that declare none. It precedes the declared headings.
 const defaultHeading = "Flags"
 
 const commonHeading = "Common flags"

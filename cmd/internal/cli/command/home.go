@@ -12,7 +12,6 @@ import (
 	"github.com/parley-mesh/parley/internal/control/socket"
 )
 
-// needsExpansion matches a path that begins with ~ or a shell variable.
 var needsExpansion = regexp.MustCompile(`^(~|\$\{?[A-Za-z_]|%[A-Za-z_]\w+%)`)
 
 // ExpandHome replaces a leading ~, $HOME or ${HOME} in path with the user's home directory. It rejects ~USER and

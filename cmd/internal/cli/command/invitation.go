@@ -79,7 +79,6 @@ func TakeInvitation(values []string) (invitation *charter.Invitation, seeds []st
 	return invitation, seeds, nil
 }
 
-// InvitationFiles returns the paths that values of [Flags.SeedsOrInvitation] give as file:PATH.
 func InvitationFiles(values []string) (paths []string) {
 	for _, value := range values {
 		if path, isFile := invitationFile(value); isFile {

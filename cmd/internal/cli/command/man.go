@@ -14,7 +14,6 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/cli/terminal"
 )
 
-// ManCommand returns the command "man". Its pages show the given version and date.
 func ManCommand(version, date string) *Command {
 	return &Command{
 		Name: "man", Category: "Program", Args: "[COMMAND]", MaxArgs: Many,

@@ -9,7 +9,6 @@ import (
 // markdown builds a Markdown page. Each block ends with an empty line.
 type markdown struct{ strings.Builder }
 
-// prose writes the text of a Section. Its indented lines become blocks of code.
 func (m *markdown) prose(text string) {
 	var block []string
 	endBlock := func() {

@@ -13,7 +13,6 @@ type Section struct {
 	Code    string  // lines that are never wrapped
 }
 
-// Entry is a row of a section's table.
 type Entry struct{ Term, Meaning string }
 
 func addEntry(sections []Section, title string, e Entry) []Section {
@@ -64,7 +63,6 @@ func (p *Program) topic(name string) *Topic {
 
 var programUsage = Section{Title: "Usage", Code: "parley COMMAND [flags] [arguments]"}
 
-// overview returns the short help of the program: the common commands, and the names of the others.
 func (p *Program) overview() []Section {
 	common := Section{Title: "Common commands"}
 	for _, name := range p.Common {

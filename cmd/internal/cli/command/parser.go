@@ -28,7 +28,6 @@ func (p *Program) parse(console *Console, args []string) (*Invocation, error) {
 	return c, nil
 }
 
-// parserCommands converts commands to urfave/cli commands, whose action stores the parsed command line in c.
 func (c *Invocation) parserCommands(commands []*Command) (all []*cli.Command) {
 	for _, command := range commands {
 		one := &cli.Command{
@@ -50,7 +49,7 @@ func (c *Invocation) parserCommands(commands []*Command) (all []*cli.Command) {
 	return all
 }
 
-// parserFlag converts f to a urfave/cli flag. It omits aliases, because arrange has already expanded them.
+// parserFlag omits aliases, because arrange has already expanded them.
 func (f *flag) parserFlag() cli.Flag {
 	switch f.field.(type) {
 	case *[]string:

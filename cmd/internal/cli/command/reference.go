@@ -104,7 +104,6 @@ func (m *markdown) command(c *Command, described map[flagKey]string) {
 	m.commandFlags(c, described)
 }
 
-// commandFlags writes the flags of c. It links to those in described, and describes and records the rest.
 func (m *markdown) commandFlags(c *Command, described map[flagKey]string) {
 	own := make(map[string][]*flag) // by heading
 	var links []Section             // by the title of the section that describes the flags
