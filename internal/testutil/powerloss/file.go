@@ -46,7 +46,6 @@ func (f *file) WriteAt(b []byte, offset int64) (int, error) {
 	return n, injected
 }
 
-// writable returns the part of b that a write stores before it fails.
 func (f *file) writable(b []byte) ([]byte, error) {
 	err := f.disk.injectedError(Write, f.Name())
 	switch {

@@ -22,7 +22,6 @@ type entry struct {
 	name string
 }
 
-// change is a recorded operation.
 type change struct {
 	op    Op
 	path  string // for messages

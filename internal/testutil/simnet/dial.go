@@ -46,7 +46,6 @@ type syn struct {
 	arrives     bool // both the SYN and its answer get through
 }
 
-// DialContext implements underlay.Network.
 func (p *Process) DialContext(ctx context.Context, address string) (net.Conn, error) {
 	to, err := netip.ParseAddrPort(address)
 	if err != nil {
@@ -56,7 +55,7 @@ func (p *Process) DialContext(ctx context.Context, address string) (net.Conn, er
 	return d.run(ctx)
 }
 
-// DialFrom implements underlay.Machine. As on Linux, it cannot share the port of a listener or of DialContext.
+// As on Linux, DialFrom cannot share the port of a listener or of DialContext.
 func (p *Process) DialFrom(ctx context.Context, local, to netip.AddrPort) (net.Conn, error) {
 	d := &dial{p: p, to: to, reusable: true, crossed: make(chan struct{})}
 	if err := d.bind(local); err != nil {
@@ -93,7 +92,6 @@ func (d *dial) bind(local netip.AddrPort) error {
 	return nil
 }
 
-// mayShareLocked returns an error if d cannot share port with the other sockets of its host.
 func (d *dial) mayShareLocked(port uint16) error {
 	duplicate := slices.ContainsFunc(d.p.n.opening, func(other *dial) bool {
 		return other.from == d.from && other.port == port && other.to == d.to
@@ -161,7 +159,6 @@ func (d *dial) stopOpeningLocked() {
 	d.p.n.opening = slices.DeleteFunc(d.p.n.opening, func(other *dial) bool { return other == d })
 }
 
-// handshake sends SYNs until one is answered, or a SYN from the other end arrives.
 func (d *dial) handshake(ctx context.Context) error {
 	for wait := synRepeat; ; wait *= 2 {
 		repeatAt := time.Now().Add(wait)

@@ -31,7 +31,6 @@ type location struct {
 	ip   netip.Addr
 }
 
-// nic is an address of a host, with its network.
 type nic struct {
 	site   *Site
 	prefix netip.Prefix
@@ -39,7 +38,6 @@ type nic struct {
 
 func (c nic) location() location { return location{c.site, c.prefix.Addr()} }
 
-// hostPrefix returns the prefix that contains only ip.
 func hostPrefix(ip netip.Addr) netip.Prefix { return netip.PrefixFrom(ip, ip.BitLen()) }
 
 type firewall struct {
@@ -157,7 +155,6 @@ func (h *Host) canBindLocked(ip netip.Addr) bool {
 	return ip.IsUnspecified() || slices.ContainsFunc(h.allNICsLocked(), func(c nic) bool { return c.prefix.Addr() == ip })
 }
 
-// covers reports whether a socket bound to the address bound accepts traffic for ip.
 func covers(bound, ip netip.Addr) bool { return bound.IsUnspecified() || bound == ip }
 
 func (h *Host) listenerAtLocked(ip netip.Addr, port uint16) *listener {
@@ -237,7 +234,6 @@ func (p *Process) Addr() netip.Addr {
 	return netip.Addr{}
 }
 
-// Networks implements underlay.Machine.
 func (p *Process) Networks() []netip.Prefix {
 	p.n.mu.Lock()
 	defer p.n.mu.Unlock()

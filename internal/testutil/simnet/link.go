@@ -20,9 +20,9 @@ const (
 type bottleneck struct {
 	rate    int64
 	buffer  time.Duration
-	emptyAt time.Time   // when its last byte will have been sent
-	senders []*stream   // streams with unsent data, in round-robin order
-	timer   *time.Timer // schedules the next fillLocked
+	emptyAt time.Time // when its last byte will have been sent
+	senders []*stream // streams with unsent data, in round-robin order
+	timer   *time.Timer
 }
 
 func (b *bottleneck) limit(f Fault) { b.rate, b.buffer = f.Rate, f.Buffer }
@@ -35,7 +35,6 @@ func (b *bottleneck) backlog() time.Duration {
 	return max(time.Until(b.emptyAt), 0)
 }
 
-// occupy puts bytes into the buffer.
 func (b *bottleneck) occupy(bytes int) {
 	if b.rate > 0 {
 		takes := time.Duration(float64(8*bytes) / float64(b.rate) * float64(time.Second))
@@ -51,7 +50,6 @@ func (b *bottleneck) segmentSize() int {
 	return int(min(max(b.rate/8/500, packetMax), segmentMax))
 }
 
-// offerLocked queues s at the bottleneck of its path if it has unsent data.
 func (n *Network) offerLocked(s *stream) {
 	b := s.path.bottleneck
 	if len(s.unsent) > 0 && !slices.Contains(b.senders, s) {

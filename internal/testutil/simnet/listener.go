@@ -50,7 +50,6 @@ func (l *listener) Close() error {
 
 func (l *listener) wake() { l.arrived.Broadcast() }
 
-// shutLocked implements socket. It resets the streams that were not accepted.
 func (l *listener) shutLocked() {
 	if l.closed {
 		return

@@ -102,7 +102,6 @@ func (s *Site) flowAtLocked(public, remote netip.AddrPort) *flow {
 	return s.findFlowLocked(func(f *flow) bool { return f.public == public && f.remote == remote })
 }
 
-// findFlowLocked returns the first matching flow, or nil. It also removes idle flows.
 func (s *Site) findFlowLocked(match func(*flow) bool) *flow {
 	oldest := time.Now().Add(-flowIdle)
 	s.flows = slices.DeleteFunc(s.flows, func(f *flow) bool { return f.used.Before(oldest) })

@@ -71,7 +71,6 @@ type Network struct {
 	counts    Counts
 }
 
-// Counts holds the traffic counters of a Network.
 type Counts struct {
 	Packets, PacketsLost   int // datagrams
 	Segments, Repeated     int // stream segments, including those that a partition stopped
@@ -90,7 +89,6 @@ type path struct {
 	*bottleneck            // the slowest of own and the sites' uplinks; only this one is loaded
 }
 
-// New returns a network without hosts.
 func New(seed uint64) *Network {
 	return &Network{
 		seed:      seed,
@@ -102,7 +100,6 @@ func New(seed uint64) *Network {
 	}
 }
 
-// Counts returns the counters.
 func (n *Network) Counts() Counts {
 	n.mu.Lock()
 	defer n.mu.Unlock()
