@@ -110,7 +110,6 @@ func (o *cpOptions) Run(ctx context.Context, c *command.Invocation) error {
 	return command.Interruptible(ctx, func(ctx context.Context) error { return run.copyAll(ctx, senders) })
 }
 
-// senders returns a Sender for each path. It validates all files before any is sent.
 func (o *cpOptions) senders(paths []string, node, name string) (all []*files.Sender, err error) {
 	if len(paths) > 1 && name != "" {
 		return nil, usage("%d files cannot all be named %s; use %s: without a name", len(paths), quote(name), node)

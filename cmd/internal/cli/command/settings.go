@@ -12,7 +12,7 @@ import (
 // Source is where the value of a flag came from. A greater Source takes precedence.
 type Source int
 
-// The sources, in increasing precedence. A value from a saved Context has the source that selected the Context.
+// A value from a saved Context has the source that selected the Context.
 const (
 	FromDefault Source = iota
 	FromFile
@@ -123,7 +123,6 @@ func (c *Invocation) readFile(flags []*flag, all assignments) (err error) {
 	return nil
 }
 
-// warnOfServiceLinks reports ignored variables, as log records if the command logs JSON.
 func (c *Invocation) warnOfServiceLinks(ignored []string) {
 	const why = "its value is the URL that Kubernetes sets for a Service, not a port"
 	for _, variable := range ignored {

@@ -9,7 +9,6 @@ import (
 	"github.com/parley-mesh/parley/internal/control/socket"
 )
 
-// These are the help headings of the shared flags.
 const (
 	AgentHeading = "Local agent and settings"
 	JoinHeading  = "Without a local agent"
@@ -98,7 +97,6 @@ func completeAgents(context.Context, *Invocation) (names []string) {
 	return names
 }
 
-// GossipOptions name a cluster and the credentials for it.
 type GossipOptions struct {
 	Identity, Cluster, KeyFile, Key, Profile string
 	DialOptions

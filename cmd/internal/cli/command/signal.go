@@ -35,7 +35,6 @@ func SkipEchoes(first os.Signal, signals <-chan os.Signal, done <-chan struct{})
 	skipEchoes(first, signals, time.Tick(echoTick), done)
 }
 
-// echoTick is the unit for measuring the window in which another signal counts as a duplicate.
 const echoTick = 10 * time.Millisecond
 
 // skipEchoes discards duplicates of the signal first. They arise, for example, because timeout(1) signals a process and
@@ -91,7 +90,6 @@ func Interruptible(ctx context.Context, do func(context.Context) error) error {
 	return err
 }
 
-// Timed is like Interruptible, but also applies timeout, the value of --timeout.
 func Timed(ctx context.Context, timeout time.Duration, do func(context.Context) error) error {
 	if timeout <= 0 {
 		return Usage("--timeout is %v; it must be greater than 0", timeout)

@@ -12,7 +12,6 @@ import (
 
 // This file chooses the spelling suggestions for unknown commands, flags and keys. It never suggests a dangerous one.
 
-// commandHint returns the hint to append to an unknown-command error.
 func commandHint(word string, commands []*Command, folded map[string]*Command, otherwise string) string {
 	var safe []string
 	for _, c := range commands {
@@ -89,5 +88,4 @@ func (s schema) similarKey(key string) string {
 	return ""
 }
 
-// soundsDangerous matches the names and descriptions that [Program.Check] requires to be marked Dangerous.
 var soundsDangerous = regexp.MustCompile(`^(force|yes|insecure|unsafe|forget|remove|delete|drop|discard|purge|reset|replace|overwrite|revoke|dismiss|cancel|leave)\b`)

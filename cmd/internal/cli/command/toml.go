@@ -26,7 +26,6 @@ func DecodeText(b []byte) (string, error) {
 // windowsLineEnding also matches the CR CR LF of a file that was converted twice.
 var windowsLineEnding = regexp.MustCompile(`\r+\n`)
 
-// canonicalKey returns the schema's spelling of a key or table name, with dashes instead of underscores.
 func canonicalKey(typed string) string { return strings.ReplaceAll(typed, "_", "-") }
 
 type rawValues map[string]rawValue

@@ -112,7 +112,6 @@ func normalizeOnOff(value string) ([]string, error) {
 
 var nameRule = fmt.Sprintf("use up to %d of a-z A-Z 0-9 . _ -, beginning with a letter or digit", codec.MaxName)
 
-// ParseSwitch parses a boolean, such as true, yes, on or 1, or their opposites.
 func ParseSwitch(s string) (on, ok bool) {
 	switch strings.ToLower(strings.TrimSpace(s)) {
 	case "true", "t", "yes", "y", "on", "1":
@@ -155,7 +154,6 @@ func ParseSeeds(list string) ([]string, error) {
 	return seeds, nil
 }
 
-// isCommandSeed reports whether a seed has the form exec:COMMAND. Such a value is never a list.
 func isCommandSeed(seed string) bool { return discover.Parse(seed).Kind == discover.Exec }
 
 // cleanVariable removes the surrounding white space and quotes that env files and secrets often add to a value. The
