@@ -99,7 +99,6 @@ func (p *Process) Killed() bool {
 	return p.killed
 }
 
-// Listen implements underlay.Network.
 func (p *Process) Listen(address string) (net.Listener, error) {
 	at, err := netip.ParseAddrPort(address)
 	if err != nil {

@@ -8,7 +8,6 @@ type endpoint struct {
 	router bool       // the path ends at the router; location is the host that was probably intended
 }
 
-// A pair is the two ends of a path.
 type pair struct{ from, to endpoint }
 
 func (k pair) reverse() pair { return pair{k.to, k.from} }

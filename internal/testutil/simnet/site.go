@@ -122,7 +122,6 @@ func (s *Site) Renumber(public netip.Addr) {
 	s.claimLocked(public)
 }
 
-// Public returns the current address of the router.
 func (s *Site) Public() netip.Addr {
 	s.n.mu.Lock()
 	defer s.n.mu.Unlock()

@@ -26,7 +26,7 @@ var (
 	errPipe     = os.NewSyscallError("write", syscall.EPIPE)
 )
 
-// A stream is one end of a TCP connection. It implements net.Conn.
+// A stream is one end of a TCP connection.
 type stream struct {
 	p             *Process
 	n             *Network
@@ -59,7 +59,6 @@ type stream struct {
 	writing  deadline
 }
 
-// A segment carries data or a FIN.
 type segment struct {
 	data        []byte
 	fin         bool
@@ -187,7 +186,6 @@ func (s *stream) scheduleDeliveryLocked(d time.Duration) {
 	}
 }
 
-// deliver passes the segments that are due to the peer.
 func (s *stream) deliver() {
 	s.n.mu.Lock()
 	defer s.n.mu.Unlock()
@@ -253,7 +251,6 @@ func (s *stream) deliverPartLocked(part float64) {
 	}
 }
 
-// failLocked fails this end of the stream with err, after a reset or a timeout.
 func (s *stream) failLocked(err error) {
 	if s.err != nil {
 		return
@@ -302,7 +299,6 @@ func (s *stream) IsClosed() bool {
 
 func (s *stream) wake() { s.readable.Broadcast() }
 
-// shutLocked implements socket.
 func (s *stream) shutLocked() {
 	if s.closed {
 		return

@@ -8,7 +8,6 @@ import (
 	"go.uber.org/goleak"
 )
 
-// Tests is the part of [testing.M] that [Main] uses.
 type Tests interface {
 	Run() (code int)
 }
@@ -32,7 +31,6 @@ func Main(m Tests, ignoredFunctions ...string) int {
 	return 0
 }
 
-// awaitGoroutines waits for the other goroutines to exit. It returns the stacks of those that remain after limit.
 func awaitGoroutines(limit time.Duration, ignoredFunctions ...string) error {
 	var options []goleak.Option
 	for _, name := range ignoredFunctions {

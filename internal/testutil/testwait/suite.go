@@ -30,7 +30,6 @@ func Overlap(n int) {
 // they must pass on a busy machine.
 func Long() bool { return enabled("PARLEY_TEST_LONG") }
 
-// LongOnly skips the test unless [Long] is true.
 func LongOnly(t testing.TB) {
 	t.Helper()
 	if !Long() {
@@ -57,7 +56,6 @@ func hasIntegrationTag() bool {
 	})
 }
 
-// Size returns long if [Long] is true, and short otherwise.
 func Size[T any](short, long T) T {
 	if Long() {
 		return long

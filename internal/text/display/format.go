@@ -45,7 +45,6 @@ func Wrap(s string, width int) []string {
 	return lines
 }
 
-// Some joins the first few words, and adds the number of the rest.
 func Some(words []string) string {
 	const most = 8
 	if len(words) > most {

@@ -9,7 +9,6 @@ type Route struct {
 	Via  string             `json:"via,omitempty"`  // the relaying home or member
 }
 
-// RouteTo returns the route that a cluster's router last used to reach node.
 func RouteTo(router underlay.Router, node string) Route {
 	taken := underlay.PathsOf(router).Route(node)
 	route := Route{Kind: taken.Kind, Via: taken.Via}
