@@ -97,7 +97,6 @@ func (l *progressLine) etaLocked(p files.Progress, missing int64) string {
 	return fmt.Sprintf("%s/s  %v left", formatBytes(int64(rate)), left)
 }
 
-// whileErased erases the line and calls print, which may write to the terminal.
 func (l *progressLine) whileErased(print func()) {
 	if l != nil {
 		l.mu.Lock()

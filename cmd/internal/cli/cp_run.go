@@ -20,13 +20,12 @@ type copyRun struct {
 	*cpOptions
 	call    *command.Invocation
 	node    string // the destination node or group
-	several bool   // there is more than one file
+	several bool
 
 	arrived     bool     // at least one file reached at least one node
 	withoutTime []string // nodes that did not preserve a modification time
 }
 
-// copyAll sends the files sequentially. It stops after an error that would also affect the remaining files.
 func (r *copyRun) copyAll(ctx context.Context, senders []*files.Sender) error {
 	var missing []string
 	var first, stop error

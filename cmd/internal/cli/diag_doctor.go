@@ -94,8 +94,6 @@ func (o *doctorOptions) Run(ctx context.Context, c *command.Invocation) error {
 
 var resultColours = map[doctor.Result]string{doctor.Fail: red, doctor.Warn: yellow, doctor.Note: plain, doctor.Pass: green, doctor.Skip: faint}
 
-// printDiagnosis prints the notes and then the findings. On a terminal, a count of the passed checks follows. In a
-// pipe or file, each passed check gets a row at the top.
 func (o *doctorOptions) printDiagnosis(c *command.Invocation, view doctor.View) error {
 	if o.json {
 		for _, f := range slices.Concat(view.Findings, view.Notes, view.Passed) {

@@ -125,7 +125,7 @@ func (o *pingOptions) pingAll(ctx context.Context, c *command.Invocation, m admi
 	return nil
 }
 
-// pingOnce sends one ping. It returns an error only if pinging should stop.
+// pingOnce returns an error only if pinging should stop.
 func (o *pingOptions) pingOnce(ctx context.Context, c *command.Invocation, m admin.Cluster, to api.SendOptions, stats *pingStats) error {
 	seq := stats.sent + 1
 	one, cancel := context.WithTimeout(ctx, o.timeout)
@@ -183,7 +183,6 @@ func (s *pingStats) add(rtt time.Duration, err error) {
 	s.squares += float64(rtt) * float64(rtt)
 }
 
-// String returns a summary in the format of ping(8).
 func (s *pingStats) String() string {
 	lost := 0.0
 	if s.sent > 0 {

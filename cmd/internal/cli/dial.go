@@ -57,12 +57,10 @@ func (o *localOptions) withAgent(ctx context.Context, c *command.Invocation, do 
 	})
 }
 
-// withCluster is like connect, but cancels the context after --timeout or on an interrupt.
 func (o *clusterOptions) withCluster(ctx context.Context, c *command.Invocation, do func(context.Context, admin.Cluster) error) error {
 	return command.Timed(ctx, o.timeout, func(ctx context.Context) error { return o.connect(ctx, c, do) })
 }
 
-// agent returns a client of the local agent. With --wait it waits for the agent, up to --timeout.
 func (o *localOptions) agent(ctx context.Context, c *command.Invocation) (*admin.Client, error) {
 	if len(c.Selected.Join) > 0 {
 		return nil, usage("this command needs a local agent, but the context %s has only seeds; use --agent NAME instead", c.Selected.Name)
@@ -172,7 +170,6 @@ func remaining(ctx context.Context) time.Duration {
 	return time.Until(deadline)
 }
 
-// verboseLog returns the logger for in-process nodes. It discards everything unless verbose is set.
 func verboseLog(c *command.Invocation, verbose bool) *slog.Logger {
 	if verbose {
 		return slog.New(slog.NewTextHandler(c.Stderr, &slog.HandlerOptions{Level: slog.LevelDebug}))

@@ -5,7 +5,6 @@ import (
 	"github.com/parley-mesh/parley/internal/net/proxy"
 )
 
-// checkProxy rejects a --proxy that cannot be used, and warns of a password that other users can read.
 func checkProxy(c *command.Invocation, o command.GossipOptions) error {
 	if o.Proxy == "" {
 		return nil

@@ -10,7 +10,6 @@ import (
 	"github.com/parley-mesh/parley/internal/net/discover"
 )
 
-// maxSeedOutput bounds the output of a seed's command, in bytes.
 const maxSeedOutput = 1 << 20
 
 // seedCommands returns a cluster.Config.SeedCommand that runs only the exec: commands listed in seeds, so that a
