@@ -31,10 +31,8 @@ type (
 	// ChangeNotifier reports changes of the members and their groups.
 	ChangeNotifier interface{ GroupsChanged() <-chan struct{} }
 
-	// LeafChecker distinguishes leaves from members.
 	LeafChecker interface{ IsLeaf(name string) bool }
 
-	// ServiceFetcher fetches the services that do not fit into a node's gossip metadata.
 	ServiceFetcher = await.ServiceFetcher
 
 	// OverdueLister lists the nodes whose services could not be fetched in time.
@@ -48,7 +46,6 @@ type (
 		IsObserver() bool
 	}
 
-	// GroupRoster is a Roster that can list a group's members.
 	GroupRoster interface {
 		Roster
 		GroupMembers(group string) ([]string, error)
@@ -62,7 +59,6 @@ type (
 		InGroup(group string) bool
 	}
 
-	// GroupPolicy reports which nodes may be members of a group.
 	GroupPolicy interface{ MayEnter(node, group string) bool }
 
 	// RevocationLister summarizes the node's revocation list.
@@ -89,7 +85,6 @@ type Reasoner interface{ Reason() string }
 
 // Extensions of a sender or mailbox. *unicast.Messenger implements all of them, and documents their methods.
 type (
-	// Budgeted provides the node's memory budget.
 	Budgeted interface{ Budget() *budget.Budget }
 
 	// ResultRecorder collects handler results and policy rejections for the node's status report.
@@ -109,7 +104,6 @@ type (
 		ReadsHeaders(ctx context.Context, node string) (bool, error)
 	}
 
-	// Requester sends requests on reserved topics.
 	Requester interface {
 		RequestReserved(ctx context.Context, node, topic string, body []byte) ([]byte, error)
 	}
@@ -159,7 +153,6 @@ type GossipDigester interface {
 
 // OwnGroupLister is the internal API with which a *cluster.Node lists its groups without reading other nodes' services.
 type OwnGroupLister interface {
-	// OwnGroups returns the groups that this node is a member of.
 	OwnGroups() []string
 }
 

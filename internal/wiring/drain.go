@@ -2,7 +2,7 @@ package wiring
 
 // DrainingError is the error of a Put while the outbox is being drained. The message was not stored.
 type DrainingError struct {
-	Node string // the node that has the outbox
+	Node string
 }
 
 func (e *DrainingError) Error() string {

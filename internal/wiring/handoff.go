@@ -18,7 +18,6 @@ type HandoffCount struct {
 	emptied await.Notifier
 }
 
-// Add counts a message until the matching call to Remove.
 func (c *HandoffCount) Add() { c.open.Add(1) }
 
 func (c *HandoffCount) Remove() {
@@ -27,7 +26,6 @@ func (c *HandoffCount) Remove() {
 	}
 }
 
-// Open returns the number of unfinished messages.
 func (c *HandoffCount) Open() int { return int(c.open.Load()) }
 
 // Wait waits until all messages are finished or ctx is done, and returns how many remain.

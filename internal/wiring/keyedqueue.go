@@ -17,7 +17,7 @@ const (
 // KeyedQueue runs tasks with the same key in order, and tasks with different keys concurrently. Each key has its own
 // FIFO queue, called a lane. All methods are safe for concurrent use.
 type KeyedQueue[K comparable] struct {
-	limit int // maximum bytes waiting in one lane
+	limit int
 
 	mu       sync.Mutex
 	memory   budget.Account // used by all lanes together
@@ -27,7 +27,7 @@ type KeyedQueue[K comparable] struct {
 
 type lane struct {
 	waiting []task
-	bytes   int // total size of waiting
+	bytes   int
 }
 
 type task struct {
@@ -49,7 +49,6 @@ func (x *KeyedQueue[K]) Add(ctx context.Context, key K, size int, run func()) bo
 	return x.dequeued.Await(&x.mu, ctx.Done(), nil, func() bool { return x.addLocked(key, size, run) })
 }
 
-// TryAdd is like Add, but returns false instead of waiting.
 func (x *KeyedQueue[K]) TryAdd(key K, size int, run func()) bool {
 	x.mu.Lock()
 	defer x.mu.Unlock()
@@ -98,7 +97,6 @@ func (x *KeyedQueue[K]) run(t task, takeOver func()) {
 	returned = true
 }
 
-// next removes and returns the oldest task of l. If there is none, it deletes the lane and returns false.
 func (x *KeyedQueue[K]) next(key K, l *lane) (t task, ok bool) {
 	x.mu.Lock()
 	defer x.mu.Unlock()

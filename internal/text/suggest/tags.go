@@ -5,7 +5,6 @@ import (
 	"strings"
 )
 
-// nextTag matches a separator that is followed by the KEY= of a tag.
 var nextTag = regexp.MustCompile(`[,; ]+([A-Za-z0-9][\w./-]*=)`)
 
 // Tags splits a KEY=VALUE that was probably meant as several tags, such as "role=web,zone=a". It returns nil if tag
