@@ -57,7 +57,6 @@ func (c *collector) gauge(name, help string, labels ...string) func(sink, float6
 	}
 }
 
-// histogram declares a histogram and returns the function that sends one series of it.
 func (c *collector) histogram(name, help string, labels ...string) func(sink, meter.Reading, ...string) {
 	desc := prometheus.NewDesc(name, help, labels, nil)
 	c.descs = append(c.descs, desc)

@@ -80,8 +80,6 @@ func PeerCollector(node *parley.Node) prometheus.Collector {
 
 const maxLeafPeers = 256
 
-// limitLeaves returns peers unchanged if at most maxLeafPeers are leaves. Otherwise it removes the healthy leaves, and
-// keeps at most maxLeafPeers unhealthy ones.
 func limitLeaves(peers []unicast.PeerStats, isLeaf func(string) bool) (kept []unicast.PeerStats) {
 	var troubled []unicast.PeerStats
 	leaves := 0

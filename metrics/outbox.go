@@ -22,8 +22,7 @@ func (c *collector) addOutboxes(reporter *status.Reporter) {
 	})
 }
 
-// oldestSeconds returns the age of the oldest waiting message. If an outbox is unreadable and no other has a message,
-// it returns NaN.
+// oldestSeconds returns NaN if an outbox is unreadable and no other has a message.
 func oldestSeconds(boxes []*outbox.Outbox) (age float64) {
 	unreadable := false
 	for _, box := range boxes {
@@ -40,7 +39,6 @@ func oldestSeconds(boxes []*outbox.Outbox) (age float64) {
 	return age
 }
 
-// addBacklog exports the jobs that the node stores for each group.
 func (c *collector) addBacklog(reporter *status.Reporter) {
 	jobs := newTable[backlog.Jobs](c, "parley_group_", backlogRows, "group")
 	c.add(func(ch sink) {

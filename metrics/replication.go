@@ -20,8 +20,6 @@ func (c *collector) addOutboxAt(node *parley.Node) {
 	})
 }
 
-// addReplication exports a server's view of the replicated outbox. Nodes that are not servers export none of these
-// series.
 func (c *collector) addReplication(node *parley.Node) {
 	hasLeader := c.gauge("parley_replication_has_leader", "1 if this server knows a leader of the replicated outbox.")
 	isLeader := c.gauge("parley_replication_is_leader", "1 if this server is the leader of the replicated outbox.")

@@ -68,7 +68,6 @@ const (
 	receivedKinds = "{kind:Push,Send,Request,Ping,PlainRequest,PlainPush}."
 )
 
-// mailRows export unicast.Stats as parley_*.
 var mailRows = []statstable.Row{
 	{"sent_total", sentKinds + "{outcome:OK,NotDelivered,Unknown,HandlerFailed}", "Completed calls. The kind ping includes Parley's internal calls."},
 	{omitted, sentKinds + "Sent", "The sum of the outcomes."},
@@ -115,7 +114,6 @@ var mailRows = []statstable.Row{
 	{omitted, "{RepListener,PullListener,PlainRepListener,PlainPullListener}", "See socketRows."},
 }
 
-// groupRows export unicast.GroupStats as parley_group_*, for the groups that the node is in.
 var groupRows = []statstable.Row{
 	{"slots", "Slots", "Messages that the node handles concurrently; 0 if there is no limit."},
 	{"running", "Running", "Handlers in progress."},
@@ -123,7 +121,6 @@ var groupRows = []statstable.Row{
 	{"received_total", "{result:Handled,Failed,Rejected}", "Messages received for the group. Rejected ones were returned to their sender."},
 }
 
-// backlogRows export backlog.Jobs as parley_group_*, for the groups that the node stores jobs for.
 var backlogRows = []statstable.Row{
 	{"jobs", "{state:Waiting,Delayed,Running,Dead}", "Jobs that this node stores for the group. The sum over all nodes is the group's backlog."},
 	{"oldest_job_seconds", "OldestSeconds", "Longest wait for a worker among the jobs that this node stores for the group, excluding delays and backoff; 0 if there is none."},
@@ -140,7 +137,6 @@ var peerRows = []statstable.Row{
 	{"pushes_dropped_total", "PushesDropped.{reason:Duplicates=duplicate,Overtaken,NoListener,Busy,WrongNode,Unproven,Forbidden,HandlerFailed,Missing}", "Pushes from the peer that were not handled."},
 }
 
-// socketRows export sp.Stats, as parley_endpoint_* for the Messenger and as parley_socket_* for SP sockets.
 var socketRows = []statstable.Row{
 	{"connections", "{state:Pipes=open,Pending=handshake,Dialing}", "Connections."},
 	{"messages_in_progress", "Handling", "Messages being handled, or outstanding requests."},
