@@ -163,7 +163,6 @@ func nodeOf(dir string) string {
 	return certs[0].Name
 }
 
-// baseOf is like filepath.Base, but resolves relative paths such as ".".
 func baseOf(dir string) string {
 	if abs, err := filepath.Abs(dir); err == nil {
 		dir = abs
@@ -171,7 +170,6 @@ func baseOf(dir string) string {
 	return filepath.Base(dir)
 }
 
-// gossipKey returns the key from --key-file or --key, whichever source takes precedence, or nil if neither is set.
 func gossipKey(c *command.Invocation, o command.GossipOptions) ([]byte, error) {
 	switch {
 	case o.KeyFile != "" && (o.Key == "" || o.KeyFileFrom > o.KeyFrom):

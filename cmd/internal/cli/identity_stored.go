@@ -110,7 +110,6 @@ func findDataDir(base string, i *charter.Invitation) string {
 	return ""
 }
 
-// freeDataDir returns the first of base, base+2, base+3 and so on that has no identity.
 func freeDataDir(base string) string {
 	dir := base
 	for number := 2; hasFile(filepath.Join(dir, statedir.Identity), identity.FileCertificate); number++ {

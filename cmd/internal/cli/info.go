@@ -99,7 +99,7 @@ func (o *infoOptions) checkReady(ctx context.Context, c *command.Invocation) err
 	return err
 }
 
-// encryptedText describes what is encrypted. A gossip key does not cover messages.
+// A gossip key does not cover messages.
 func encryptedText(info api.Info) string {
 	switch {
 	case info.Identity != nil:
@@ -205,7 +205,6 @@ func infoRows(info api.Info) [][]cell {
 	return rows
 }
 
-// leafRows lists a leaf's homes or, if leaf is nil, the number of leaves that a member serves.
 func leafRows(leaf *api.Leaf, guests int) [][]cell {
 	switch {
 	case leaf != nil:
@@ -243,7 +242,7 @@ func listenersText(info api.Info) string {
 	return text
 }
 
-// portRow describes a port for "parley info". The ports of remote nodes have no address.
+// The ports of remote nodes have no address.
 func portRow(p api.Port) []cell {
 	text := p.Name
 	switch {

@@ -57,7 +57,6 @@ func eventHandlerCell(h api.EventHandler) cell {
 	return cell{text, colour}
 }
 
-// checkHandlersUp returns a fault if a configured handler has never been in service.
 func checkHandlersUp(info api.Info) error {
 	for _, h := range info.Handlers {
 		if h.Configured && !h.CameUp { // older agents do not set Configured
@@ -67,8 +66,7 @@ func checkHandlersUp(info api.Info) error {
 	return nil
 }
 
-// labelUnlessSubscriber returns the label for a handler's row. Subscribers get a different label, because they do not
-// receive direct sends.
+// Subscribers get a different label, because they do not receive direct sends.
 func labelUnlessSubscriber(label string, subscribes bool) string {
 	if subscribes {
 		return "subscriber"

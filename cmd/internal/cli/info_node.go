@@ -69,7 +69,7 @@ func askNode(ctx context.Context, a *admin.Client, node string) (nodeInfo, error
 	return info, nil
 }
 
-// nodeRows describes a remote node. printTable escapes the text that comes from its report.
+// printTable escapes the text that comes from the node's report.
 func nodeRows(n nodeInfo) (rows [][]cell) {
 	add := func(label, colour, format string, args ...any) {
 		rows = append(rows, []cell{{label, faint}, {sprintf(format, args...), colour}})

@@ -19,7 +19,6 @@ func certificateLeft(from, until time.Time, t *status.Trust) (text, colour strin
 	return text, colour
 }
 
-// trustRows describes the renewal, charter and policy of a node. printTable escapes their texts.
 func trustRows(t *status.Trust) (rows [][]cell) {
 	if t == nil {
 		return nil
