@@ -55,7 +55,6 @@ type instance struct {
 	node *node
 }
 
-// A node is a parley.Node or a bare cluster.Node.
 type node struct {
 	gossip *cluster.Node
 	full   *parley.Node // nil for a bare node

@@ -26,7 +26,6 @@ func NewSecured(t testing.TB) *Cluster {
 	return c
 }
 
-// authority issues the identities of a secured cluster.
 type authority struct {
 	signer    *identity.Authority
 	gossipKey []byte

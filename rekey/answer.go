@@ -66,7 +66,6 @@ func (a *answer) hasKeys() bool {
 	return len(a.Keys) > 0 && len(a.Keys) <= maxKeys && !slices.ContainsFunc(a.Keys, wrong) && (a.Next == nil || !wrong(a.Next.Key))
 }
 
-// serve handles a key request from another node. It is a unicast.ReservedFunc.
 func (k *Keys) serve(ctx context.Context, from string, body []byte) ([]byte, error) {
 	// Reload the revocation list, so that recently revoked nodes do not get the new key: a rotation queries all nodes
 	// before it creates the key. If the reload fails, the node keeps its previous identity and reports the error
@@ -89,7 +88,6 @@ func (k *Keys) serve(ctx context.Context, from string, body []byte) ([]byte, err
 	return json.Marshal(a)
 }
 
-// mayChange reports whether the policy lets the caller change keys.
 func (k *Keys) mayChange(ctx context.Context) bool {
 	return k.mail.Allows(ctx, "request", Topic) && access.Receiver{Identity: k.identity}.Allows(ctx, "request", Topic)
 }

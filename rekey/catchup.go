@@ -262,7 +262,6 @@ func plausible(since int64) int64 {
 	return since
 }
 
-// timeOf converts Unix milliseconds to a time, and 0 to the zero time.
 func timeOf(since int64) time.Time {
 	if since == 0 {
 		return time.Time{}

@@ -25,8 +25,8 @@ func (k *Keys) catchUpLoop() {
 	defer timer.Stop()
 	var (
 		alone     = true
-		unread    uint64                                                  // count of undecryptable packets at the last successful query
-		notBefore time.Time                                               // no further query is made before this time
+		unread    uint64 // count of undecryptable packets at the last successful query
+		notBefore time.Time
 		backoff   = await.Backoff{Min: checkInterval, Max: maxCheckDelay} // applies after a query that no node answered
 	)
 	for {
@@ -92,7 +92,6 @@ func (k *Keys) nextChange() (wait func()) {
 	}
 }
 
-// mayBeRotating reports whether a rotation may be in progress.
 func (k *Keys) mayBeRotating() bool {
 	return len(k.ring.IDs()) > 1 || k.isWaiting()
 }

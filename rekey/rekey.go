@@ -24,10 +24,8 @@ const Topic = "$keys"
 // service is the service that a node's Messenger advertises for requests.
 const service = "unicast-rep"
 
-// keySize is the size of a generated key in bytes.
 const keySize = 32
 
-// withdrawTimeout limits the cleanup after a failed rotation.
 const withdrawTimeout = 10 * time.Second
 
 const maxConcurrent = 32
