@@ -82,8 +82,7 @@ func (o *initOptions) optionsAsCA(dir string, seeds []string) *editorOptions {
 	return options
 }
 
-// explainRebuild returns the error for a machine that has an existing cluster's CA, but no identity. The error explains
-// how to rebuild the node.
+// explainRebuild returns the error for a machine that has an existing cluster's CA, but no identity.
 func (o *initOptions) explainRebuild(dir string, lost []string, offline error) error {
 	revoke := "parley ca revoke"
 	if o.ca != "" {

@@ -47,7 +47,6 @@ func (o *initOptions) checkSeedsAreNew(ctx context.Context, c *command.Invocatio
 	return nil
 }
 
-// probeSeeds connects to the seeds of --join with the CA in dir or, if there is none, with a temporary CA.
 func (o *initOptions) probeSeeds(ctx context.Context, c *command.Invocation, dir string) error {
 	if !hasFile(dir, identity.FileAuthority) {
 		temporary, err := os.MkdirTemp("", issued.CredentialPrefix)

@@ -54,7 +54,6 @@ func newKey() []byte {
 	return append(base64.StdEncoding.AppendEncode(nil, key), '\n')
 }
 
-// writeKey writes a new key to a new file that only its owner can read.
 func writeKey(path string) error {
 	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
 	if err != nil {

@@ -33,7 +33,6 @@ type followOptions struct {
 	jsonFrom, rawFrom command.Source
 }
 
-// Flags declares the flags that "listen" and "subscribe" share.
 func (o *followOptions) Flags(f *command.Flags) {
 	f.Bool(&o.wait, "wait", "wait for the agent if it is not running yet").Alias("w")
 	f.Bool(&o.raw, "raw", "print only the bodies, each followed by a newline").Alias("r").Source(&o.rawFrom)
@@ -41,8 +40,6 @@ func (o *followOptions) Flags(f *command.Flags) {
 	o.AgentOptions.Flags(f)
 }
 
-// printer returns a function that writes a message to standard output. If both --raw and --json are set, the source
-// with higher precedence wins.
 func (o *followOptions) printer(c *command.Invocation) (func(api.Message) error, error) {
 	switch {
 	case o.raw && o.json && o.rawFrom == o.jsonFrom:
@@ -116,8 +113,6 @@ func (o *followOptions) agentVariables(c *command.Invocation) []string {
 	return nil
 }
 
-// drainOnSIGTERM returns a context that is cancelled with ctx. If SIGTERM cancelled ctx, the cause is
-// runner.ErrDrain.
 func drainOnSIGTERM(ctx context.Context) (context.Context, func()) {
 	draining, cancel := context.WithCancelCause(context.WithoutCancel(ctx))
 	stop := context.AfterFunc(ctx, func() {
@@ -171,7 +166,6 @@ type follower struct {
 // A serveFunc uses one connection to the agent. It must set follower.name and follower.attached once it is attached.
 type serveFunc func(context.Context, *admin.Client) error
 
-// stayAttached calls serve, and calls it again after each agent restart, until ctx is cancelled or done returns true.
 func (f *follower) stayAttached(ctx context.Context, done func() bool, serve serveFunc) error {
 	first := true
 	var result error

@@ -44,7 +44,6 @@ type Result struct {
 	Err error
 }
 
-// Key returns the idempotency key for a line, given the key of Config.Message.
 func Key(key string, line int64) string { return key + "/" + strconv.FormatInt(line, 10) }
 
 // Send sends the lines of in until the input ends, a line fails or ctx is cancelled. It returns once every line that

@@ -37,7 +37,6 @@ func mayBeQuiet(d api.Delivery) bool {
 	return d.Kind == api.KindPush || d.Kind == api.KindPublish && !d.Acked
 }
 
-// finished adjusts the window for a call that took the given time.
 func (p *pace) finished(took time.Duration) {
 	switch {
 	case p.fixed:

@@ -82,7 +82,6 @@ func (r *reader) finish(body []byte) line {
 	return l
 }
 
-// mayBecomeMark reports whether start is a proper prefix of a byte order mark.
 func mayBecomeMark(start []byte) bool {
 	for _, mark := range []string{utf8BOM, "\xff\xfe", "\xfe\xff"} {
 		if len(start) < len(mark) && mark[:len(start)] == string(start) {
@@ -97,7 +96,6 @@ type batch struct {
 	err   error
 }
 
-// feed sends batches of lines to out, omitting the first skip lines, until an error occurs or done is closed.
 func (r *reader) feed(skip int64, out chan<- batch, done <-chan struct{}) {
 	for {
 		lines, err := r.read()

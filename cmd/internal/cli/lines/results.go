@@ -88,7 +88,6 @@ func (s *sender) dropPipeline(err error) {
 	}
 }
 
-// report reports finished flights in order, up to the first unfinished one.
 func (s *sender) report() {
 	for len(s.flights) > 0 && s.flights[0].done {
 		f := s.flights[0]

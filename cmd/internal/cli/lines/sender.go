@@ -34,12 +34,12 @@ type sender struct {
 	input   <-chan batch // nil after its last batch
 	waiting []line       // read but not yet sent
 	readErr error        // read error that follows the waiting lines
-	begun   int64        // number of lines started
+	begun   int64
 
 	flights  []*flight // not yet reported, in input order
 	firstRef uint64    // reference of flights[0]; later flights are numbered consecutively
 	calls    int       // number of flights without a result
-	held     int       // total bytes held by flights
+	held     int
 
 	pipeline *agentconn.Pipeline // nil if none is open
 
@@ -53,7 +53,7 @@ type sender struct {
 // A flight is a unit of work in progress: either a call for one line, or a batch of quiet lines. Quiet lines get a
 // response only if they fail, and a flush confirms the whole batch.
 type flight struct {
-	sizes  []int64 // size of each line
+	sizes  []int64
 	held   int
 	began  time.Time
 	timing timing
