@@ -23,7 +23,6 @@ type activityLog struct {
 	progress map[string]*progress
 }
 
-// progress tracks this node's recent work for one group.
 type progress struct {
 	samples  []handledAt // oldest first
 	finished uint64      // handled and failed messages at the latest sample

@@ -20,7 +20,6 @@ func (o *outboxes) backlog() (report backlog.Report) {
 	return report
 }
 
-// reportBacklog returns the groups that have jobs, for a report. If group is not empty, only that group is included.
 func (r *Reporter) reportBacklog(group string) backlog.Report {
 	report := r.outboxes.backlog()
 	selected := slices.DeleteFunc(report.Groups, func(g backlog.Group) bool { return g.Total() == 0 || group != "" && g.Name != group })

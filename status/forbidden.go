@@ -33,7 +33,6 @@ func (r *Reporter) noteForbidden(from, kind, topic string) {
 	r.forbidden = appendBounded(r.forbidden, f, maxForbidden)
 }
 
-// recentForbidden returns the rejections within Recent, except for messages that the current policy allows.
 func (r *Reporter) recentForbidden() []Forbidden {
 	r.mu.Lock()
 	all := slices.Clone(r.forbidden)

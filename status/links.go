@@ -139,7 +139,6 @@ func (l *Link) setRoute(route underlay.RouteCheck) {
 	}
 }
 
-// isDirect reports whether the member responded without a relay.
 func (l *Link) isDirect() bool { return l.Gossip == Open && l.Error == "" }
 
 func (r *Reporter) timeConnection(ctx context.Context, member string) (time.Duration, error) {
