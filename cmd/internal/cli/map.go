@@ -132,8 +132,6 @@ func (o *mapOptions) check(c *command.Invocation) error {
 	return nil
 }
 
-// withAgentsMap calls do with the local agent's copy of the map named by the first argument. An interrupt cancels the
-// context.
 func (o *mapOptions) withAgentsMap(ctx context.Context, c *command.Invocation, do func(context.Context, agentconn.Map) error) error {
 	if err := o.check(c); err != nil {
 		return err

@@ -28,7 +28,6 @@ func (m fetchedMap) Get(_ context.Context, key string) (json.RawMessage, error) 
 	return m.Map.Get(key), nil
 }
 
-// read calls do with the map named by the first argument. An interrupt cancels the context.
 func (o *mapOptions) read(ctx context.Context, c *command.Invocation, do func(context.Context, mapReader) error) error {
 	if len(o.Join) == 0 {
 		c.BufferOutput()

@@ -115,7 +115,7 @@ func (b *messageBatch) start(ctx context.Context, a *admin.Client, id string) {
 	})
 }
 
-// printNext waits for the oldest pending call and prints its result. It returns an error only if printing fails.
+// printNext returns an error only if printing fails.
 func (b *messageBatch) printNext() error {
 	m := b.pending[0]
 	b.pending = b.pending[1:]

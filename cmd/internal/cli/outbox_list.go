@@ -92,8 +92,7 @@ func (o *outboxListOptions) Run(ctx context.Context, c *command.Invocation) erro
 	})
 }
 
-// entries yields the outbox entries. --timeout limits each wait for the agent, so a long list or a slow reader does
-// not cause a timeout.
+// --timeout limits each wait for the agent, so a long list or a slow reader does not cause a timeout.
 func (o *outboxListOptions) entries(ctx context.Context, a *admin.Client) iter.Seq2[api.OutboxEntry, error] {
 	return func(yield func(api.OutboxEntry, error) bool) {
 		ctx, cancel := context.WithCancel(ctx)

@@ -108,7 +108,6 @@ func awaitJob(ctx context.Context, c *command.Invocation, a *admin.Client, id st
 	return job, err
 }
 
-// print writes the job's result or, with --json, its state. It returns an error if there is no result.
 func (o *outboxResultOptions) print(c *command.Invocation, job api.Job) (err error) {
 	if o.json {
 		shown := struct {
