@@ -61,7 +61,7 @@ func (o *outboxes) allLocked() (all []watchedOutbox) {
 	return all
 }
 
-// stats returns the sums of all numeric fields. Its counters never decrease.
+// The counters that stats returns never decrease.
 func (o *outboxes) stats() outbox.Stats {
 	o.mu.Lock()
 	defer o.mu.Unlock()

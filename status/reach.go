@@ -55,7 +55,6 @@ const (
 	replyTime = 500 * time.Millisecond // the part of a query's timeout that is reserved for the reply
 )
 
-// reach describes how other nodes connect to this node, without running a dial-back check.
 func (r *Reporter) reach() *Reach {
 	own := r.parts.Cluster.Reach()
 	out := &Reach{Leaf: own.Leaf, Forced: own.Forced, Reason: fmt.Sprintf("%.300s", own.Reason), Homes: own.Homes, Guests: own.Guests}
@@ -65,7 +64,6 @@ func (r *Reporter) reach() *Reach {
 	return out
 }
 
-// isForeign reports whether ip is known not to belong to any local interface.
 func isForeign(ip netip.Addr) bool {
 	addrs, err := net.InterfaceAddrs()
 	if err != nil || ip.IsLoopback() {
