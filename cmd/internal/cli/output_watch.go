@@ -43,7 +43,6 @@ func onScreen(c *command.Invocation) bool {
 	return c.Getenv("TERM") != "dumb" && terminal.ShowsEscapes(c.Stdout)
 }
 
-// redraw replaces the screen's content with text. If the output is not a terminal, it prints text and an empty line.
 func redraw(c *command.Invocation, text string) error {
 	if onScreen(c) {
 		text = screenFrame(text, terminal.Rows(c.Stdout))
@@ -65,8 +64,6 @@ func screenFrame(text string, height int) string {
 	return home + wrapOff + strings.Join(append(lines, foot), eraseLine+"\n") + eraseBelow + wrapOn
 }
 
-// watchMembers redraws the table on a terminal. Otherwise it prints the table again after each change or, with
-// --json, only the changed members.
 func (o *membersOptions) watchMembers(ctx context.Context, c *command.Invocation, keep func(api.Member) bool) error {
 	var shown map[string]api.Member
 	return o.repeat(ctx, c, 0, 500*time.Millisecond, func(ctx context.Context, m admin.Cluster) error {

@@ -106,7 +106,6 @@ func (o *broadcastOptions) deliver(ctx context.Context, m admin.Cluster, d api.D
 	}
 }
 
-// awaitOtherNode waits until the cluster has a second live member.
 func awaitOtherNode(ctx context.Context, m admin.Cluster) error {
 	for {
 		members, err := m.Members(ctx)

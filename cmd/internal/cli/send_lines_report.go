@@ -17,7 +17,7 @@ type linesReport struct {
 	message   api.Delivery
 	json      bool
 	keepGoing bool
-	advise    func(accepted bool) string // calls adviseAbout for the message
+	advise    func(accepted bool) string
 
 	advised    bool        // the search for other receivers runs only once
 	failed     lines.Range // consecutive lines with the same failure, not yet reported
@@ -110,7 +110,6 @@ func (r *linesReport) printReply(l lines.Result, reply []byte) error {
 	return r.call.PrintBodyLine(reply)
 }
 
-// noteSuccess records a successful line. For the first one, it warns if there is no receiver yet.
 func (r *linesReport) noteSuccess(l lines.Result) {
 	r.flushFailure()
 	if r.message.OutcomeOf(l.Result) != r.message.Outcome() {
@@ -141,7 +140,6 @@ func (r *linesReport) noteSuccess(l lines.Result) {
 	}
 }
 
-// printAdvice suggests, at most once, the receivers that the user may have meant.
 func (r *linesReport) printAdvice(accepted bool) {
 	if r.advised {
 		return
@@ -195,7 +193,6 @@ func (r *linesReport) idle(settled bool) error {
 	return err
 }
 
-// output records err if it is the first error in writing to standard output. It returns that first error, or nil.
 func (r *linesReport) output(err error) error {
 	if err != nil && r.outputLost == nil {
 		r.outputLost = fmt.Errorf("cannot print the results: %w", err)

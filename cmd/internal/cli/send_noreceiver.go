@@ -18,7 +18,6 @@ import (
 // This file handles messages that find no receiver. Most of it is advice for users who confuse a subscriber with a
 // listener, or a subscription group with a @GROUP.
 
-// nearbyTime limits the search for other receivers after a message has found none.
 const nearbyTime = time.Second
 
 // nearby searches for receivers that the user may have meant. The result is empty after a timeout, or if the agent is
@@ -38,7 +37,6 @@ func (o *clusterOptions) withReceiver(ctx context.Context, c *command.Invocation
 	})
 }
 
-// isMiss reports whether code means that a message found no listener or group member.
 func isMiss(code api.Code) bool { return code == api.CodeNoListener || code == api.CodeEmptyGroup }
 
 // waitsForMiss reports whether a stored message is waiting because node has no listener or group member for it.
@@ -110,7 +108,6 @@ func subscriberAdvice(s api.Subscription, miss api.Miss) string {
 		display.Word(s.Node), display.Word(s.Pattern), display.Argument(miss.Topic, "TOPIC"), miss.Kind)
 }
 
-// subscriptionGroupAdvice explains how to reach the subscription group of s. topic may be empty.
 func subscriptionGroupAdvice(s api.Subscription, topic string) string {
 	switch {
 	case !strings.Contains(s.Pattern, "*"):
