@@ -124,7 +124,6 @@ func (o *messageOptions) message(c *command.Invocation, kind string, to api.Send
 	return d, err
 }
 
-// emptyMessage is like message, but does not read a body.
 func (o *messageOptions) emptyMessage(kind string, to api.SendOptions) (api.Delivery, error) {
 	var lines []string
 	for _, line := range o.headers {
@@ -138,8 +137,6 @@ func (o *messageOptions) emptyMessage(kind string, to api.SendOptions) (api.Deli
 	return api.Delivery{Kind: kind, SendOptions: to, Headers: headers}, nil
 }
 
-// messageBody reads the message body from the argument at position at, from --file, or from standard input. "-" also
-// means standard input.
 func messageBody(c *command.Invocation, at int, file string) ([]byte, error) {
 	arg, given := c.Arg(at), len(c.Args) > at
 	if file != "" {

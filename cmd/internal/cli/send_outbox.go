@@ -101,7 +101,6 @@ func printStored(c *command.Invocation, what, node string, s api.Stored) {
 	}
 }
 
-// receiverText explains why a message for an absent receiver has to wait. It returns "" for a live receiver.
 func receiverText(node string, s api.Stored) string {
 	switch s.Receiver {
 	case api.ReceiverUnknown:

@@ -163,7 +163,6 @@ func adviceAfter(reply api.Reply) string {
 	return sprintf("; for %s: %s", display.Word(reply.Node), advice)
 }
 
-// printText prints a reply. For a failure, it prints the command's output and then the error.
 func (r *queryReport) printText(reply api.Reply) error {
 	f := reply.Fault
 	if f == nil {

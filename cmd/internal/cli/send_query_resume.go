@@ -18,7 +18,6 @@ type resumeHint struct {
 	readsInput bool     // the body came from standard input
 }
 
-// print prints the command that repeats the query for the given nodes only.
 func (h resumeHint) print(nodes []string, mayBeRunning bool) {
 	if len(nodes) > queries.MaxNames {
 		h.call.Notice("to resume, pass the nodes that failed or were skipped to --to, at most %d at a time", queries.MaxNames)

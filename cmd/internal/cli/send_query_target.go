@@ -91,7 +91,6 @@ func (t queryTarget) confirm(ctx context.Context, c *command.Invocation, m admin
 	return nil
 }
 
-// announceAllNodes tells the user what a query without a target is about to do.
 func announceAllNodes(ctx context.Context, c *command.Invocation, m admin.Cluster, q api.Query, all api.Audience) error {
 	isBodyArgument := len(c.Args) == 1 && c.Args[0] != "-"
 	if isBodyArgument {
