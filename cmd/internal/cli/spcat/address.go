@@ -24,7 +24,6 @@ func (a address) isTCP() bool {
 	return url == "" || strings.HasPrefix(url, "tcp") || strings.HasPrefix(url, "tls+tcp")
 }
 
-// parseAddress parses a URL, a NAME, parley://NAME or parley://NODE/NAME.
 func parseAddress(word string, listen bool) (address, error) {
 	a := address{listen: listen, name: word}
 	if scheme, rest, ok := strings.Cut(word, "://"); ok && scheme != "parley" {

@@ -111,8 +111,7 @@ func parseAddresses(words []string, listen bool) (all []address, err error) {
 	return all, nil
 }
 
-// runBridge forwards messages until ctx is done. It attaches the back socket first, so that the bridge is ready when
-// clients connect.
+// runBridge attaches the back socket first, so that the bridge is ready when clients connect.
 func runBridge(ctx context.Context, c *command.Invocation, dir sp.Directory, b *sp.Bridge, front, back []address) error {
 	for _, a := range back {
 		if _, err := a.attach(b.Back, dir); err != nil {

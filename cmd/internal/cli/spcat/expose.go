@@ -183,7 +183,7 @@ func (x *exposed) withdraw() error {
 	return nil
 }
 
-// closeBridge shuts down the bridge, if there is one. That also withdraws the name.
+// Shutting down the bridge also withdraws the name.
 func (x *exposed) closeBridge() {
 	if x.bridge != nil {
 		shutDownBridge(x.Invocation, x.bridge)

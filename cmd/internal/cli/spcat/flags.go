@@ -9,7 +9,6 @@ import (
 	"github.com/parley-mesh/parley/internal/text/humantime"
 )
 
-// Headings of the flags of "parley sp".
 const (
 	addressHeading = "Addresses"
 	outputHeading  = "Output"
@@ -146,7 +145,6 @@ func parseTime(name, s string) (time.Duration, error) {
 	return d, nil
 }
 
-// outputFormat returns the format that the flags select. Selecting two is an error.
 func (o *socketOptions) outputFormat() (Format, error) {
 	format, given := Line, ""
 	set := func(flag string, f Format) error {

@@ -8,7 +8,6 @@ import (
 	"unicode/utf8"
 )
 
-// Format is how a body is printed.
 type Format string
 
 // All formats except Line and JSON match nngcat byte for byte. ASCII and Raw add no separator between bodies.

@@ -18,7 +18,6 @@ type Input interface {
 	Unfinished() bool
 }
 
-// TooLongError reports that a line or a file exceeds the limit of a message.
 type TooLongError struct {
 	What  string
 	Limit int // bytes

@@ -53,7 +53,6 @@ func (in *Intake) Take(m Message) bool {
 	return true
 }
 
-// Finish marks a taken message as handled.
 func (in *Intake) Finish() {
 	in.mu.Lock()
 	defer in.mu.Unlock()
@@ -63,7 +62,6 @@ func (in *Intake) Finish() {
 	}
 }
 
-// Taken returns the number of messages that Take has accepted.
 func (in *Intake) Taken() int {
 	in.mu.Lock()
 	defer in.mu.Unlock()
