@@ -42,7 +42,6 @@ func (e *TimeoutError) Unwrap() []error { return []error{context.DeadlineExceede
 // errDone is the cause with which sending and receiving cancel each other after a normal finish.
 var errDone = errors.New("done")
 
-// withOptionalTimeout is context.WithTimeout, except that 0 means no timeout.
 func withOptionalTimeout(ctx context.Context, d time.Duration) (context.Context, context.CancelFunc) {
 	if d <= 0 {
 		return context.WithCancel(ctx)

@@ -17,7 +17,6 @@ type nngcatOptions struct {
 	version, compat bool
 }
 
-// anyRole has the flags of all roles.
 var anyRole = &role{sends: true, receives: true, answers: true, hasAll: true, subscribes: true, count: countSent}
 
 func (o *nngcatOptions) Flags(f *command.Flags) {
@@ -56,7 +55,6 @@ func (o *nngcatOptions) Run(ctx context.Context, c *command.Invocation) error {
 	return o.socketOptions.Run(ctx, c)
 }
 
-// selectedRole returns the role whose flag is set. With --compat, --pair selects the role pair instead of peer.
 func (o *nngcatOptions) selectedRole() (found *role, err error) {
 	for _, r := range roles() {
 		switch {

@@ -165,7 +165,6 @@ func openPull(s *socketRun) error {
 	return nil
 }
 
-// closeWithin closes the socket, and waits for its handlers until ctx is done.
 func closeWithin(ctx context.Context, sock *sp.Socket) error {
 	closed := make(chan error, 1)
 	go func() { closed <- sock.Close() }() // exits when the handlers return

@@ -18,8 +18,8 @@ type role struct {
 	receives   bool // prints what arrives
 	duplex     bool // sends and receives independently
 	answers    bool // replies with --data, --file or --exec
-	hasAll     bool // has --all
-	subscribes bool // has --subscribe
+	hasAll     bool
+	subscribes bool
 
 	count       string        // help text of --count
 	recvTimeout time.Duration // the default of --recv-timeout

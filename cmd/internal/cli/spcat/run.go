@@ -74,7 +74,6 @@ func (s *socketRun) formsMesh(name string) bool {
 	return offered && followed
 }
 
-// awaitPeers waits until --peers peers are connected, and then for --delay.
 func (s *socketRun) awaitPeers(ctx context.Context) error {
 	n := s.opts.peers
 	limited, cancel := withOptionalTimeout(ctx, s.times.Send)
@@ -197,8 +196,6 @@ func (s *socketRun) finish(ctx context.Context, in Input, sent Sent, err error) 
 	return nil
 }
 
-// deliverySummary describes what is known about the delivery of the sent messages. before and after are the socket's
-// counters before and after its shutdown.
 func (s *socketRun) deliverySummary(before, after sp.Stats) string {
 	var parts []string
 	connections := int(before.Dialed + before.Accepted)

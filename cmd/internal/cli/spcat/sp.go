@@ -193,8 +193,7 @@ func tooLarge(err *TooLongError) error {
 	return api.NewFault(api.CodeTooLarge, api.NotDelivered, fmt.Sprintf("%v (%s); you can raise it up to %d with --recv-maxsz on both sides", err, api.NotDelivered, sp.HardMaxMessage), err)
 }
 
-// input returns the bodies to send: --data, --file or the lines of standard input.
-// It returns nil if there are none.
+// input returns nil if there is nothing to send.
 func (s *socketRun) input(ctx context.Context) Input {
 	switch {
 	case s.hasBody:
@@ -209,7 +208,6 @@ func (s *socketRun) input(ctx context.Context) Input {
 	return nil
 }
 
-// note writes to standard error, unless --silent is set.
 func (s *socketRun) note(format string, args ...any) {
 	if !s.opts.silent {
 		s.Notice(format, args...)
