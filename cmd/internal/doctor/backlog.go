@@ -43,7 +43,6 @@ func (x *Examiner) Backlog(ctx context.Context, group string) backlog.Summary {
 	return backlog.Summarize(reports)
 }
 
-// backlog adds up the jobs in the reports that were collected.
 func (e *evidence) backlog() backlog.Summary {
 	reports := make(map[string]backlog.Report)
 	for _, n := range e.nodes {

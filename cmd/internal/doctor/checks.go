@@ -9,10 +9,8 @@ import (
 	"time"
 )
 
-// Result is the outcome of a check.
 type Result string
 
-// The results.
 const (
 	Fail Result = "FAIL" // messages or nodes are affected now
 	Warn Result = "WARN" // needs attention soon
@@ -109,7 +107,6 @@ func hasCertificates(e *evidence) bool {
 	return slices.ContainsFunc(e.nodes, func(n *node) bool { return n.Report != nil && !n.Expires.IsZero() })
 }
 
-// maxFindings bounds the rows of one check.
 const maxFindings = 8
 
 // diagnose runs all checks. If only is set, it keeps just the findings that involve that node.
@@ -141,7 +138,6 @@ func (e *evidence) diagnose(only string) (findings, notes, passed []Finding) {
 // bySeverity puts FAIL before WARN, which happens to be alphabetical order.
 func bySeverity(a, b Finding) int { return cmp.Compare(a.Result, b.Result) }
 
-// bounded truncates found to maxFindings rows, the last of which summarizes the rest.
 func bounded(found []Finding) []Finding {
 	if len(found) <= maxFindings {
 		return found

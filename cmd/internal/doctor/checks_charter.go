@@ -23,7 +23,6 @@ func hasCharter(e *evidence) bool {
 	return slices.ContainsFunc(e.nodes, func(n *node) bool { return n.trust().Charter != "" || n.trust().Renews })
 }
 
-// hasLostCharter reports whether the named node has a certificate from an invitation, but no charter.
 func (e *evidence) hasLostCharter(name string) bool {
 	n := e.byName[name]
 	return n != nil && n.trust().Renews && n.trust().Charter == ""

@@ -1,7 +1,6 @@
 package doctor
 
-// excessivePolicies finds overly broad policy rules. Nodes often share a policy, so equal warnings become one
-// finding.
+// Nodes often share a policy, so equal warnings become one finding.
 func excessivePolicies(e *evidence) (found []Finding) {
 	nodes := make(map[string][]string)
 	for n := range e.reporters {

@@ -21,8 +21,7 @@ func (e *evidence) describeExpiry(until time.Time) string {
 	return "expires in " + span(until.Sub(e.now))
 }
 
-// expiringCAs returns one finding for each CA that expires soon. If a CA has expired, it marks the affected nodes as
-// explained, which suppresses findings about the symptoms.
+// If a CA has expired, expiringCAs marks the affected nodes as explained, which suppresses findings about the symptoms.
 func expiringCAs(e *evidence) (found []Finding) {
 	byEnd := make(map[int64][]string)
 	for n := range e.reporters {

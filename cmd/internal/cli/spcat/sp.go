@@ -87,7 +87,7 @@ func (o *socketOptions) Run(ctx context.Context, c *command.Invocation) error {
 		if !slices.ContainsFunc(s.addresses, func(a address) bool { return a.url == "" }) {
 			return run(ctx, nil)
 		}
-		// The gossip key can come only from PARLEY_KEY, because --key is nngcat's TLS flag.
+		// PARLEY_KEY is read directly, because --key is nngcat's TLS flag.
 		cluster := o.cluster
 		cluster.Key, cluster.KeyFrom = c.Getenv("PARLEY_KEY"), command.FromEnv
 		return o.host.WithNode(ctx, c, cluster, run)

@@ -33,7 +33,6 @@ type Host interface {
 	Body(c *command.Invocation, at int, file string) ([]byte, error)
 }
 
-// Cluster holds the flags that select a cluster.
 type Cluster struct {
 	command.AgentOptions
 	command.JoinOptions

@@ -2,5 +2,4 @@
 
 package terminal
 
-// enableEscapes has nothing to do: terminals interpret escape codes.
 func enableEscapes(int) bool { return true }
