@@ -14,7 +14,6 @@ func hasLeaves(e *evidence) bool {
 
 func (n *node) reportsLeaf() bool { return n.Report != nil && n.Reach != nil && n.Reach.Leaf }
 
-// homes returns a leaf's homes according to its report. Without a report, it uses the member list.
 func (n *node) homes() []string {
 	if n.reportsLeaf() {
 		return n.Reach.Homes
@@ -185,7 +184,6 @@ func mayDescribeLeaves(e *evidence) bool {
 	return !explained
 }
 
-// describeLeaves notes why each leaf is a leaf, and what would make it a member.
 func describeLeaves(e *evidence) (found []Finding) {
 	alike := make(map[string][]*node)
 	for n := range e.reporters {

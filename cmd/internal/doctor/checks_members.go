@@ -131,13 +131,10 @@ func (e *evidence) absent() (a absence) {
 	return a
 }
 
-// isAlone reports whether the examining node is the only live node in its own list.
 func (e *evidence) isAlone() bool {
 	return !slices.ContainsFunc(e.nodes, func(n *node) bool { return n.alive() && !n.self })
 }
 
-// missingMembers finds members that some nodes expect but that are absent. If the examining node is alone, the
-// finding blames that node instead.
 func missingMembers(e *evidence) []Finding {
 	a := e.absent()
 	hasFailedPeer := slices.ContainsFunc(e.nodes, func(n *node) bool { return n.down() && !n.Leaf })

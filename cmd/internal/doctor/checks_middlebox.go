@@ -58,7 +58,6 @@ func proxyProtocolSenders(e *evidence) (found []Finding) {
 	return found
 }
 
-// failedHandshakes finds the addresses that accept TCP, but at which the member does not complete a handshake.
 func failedHandshakes(e *evidence) (found []Finding) {
 	// Skip stalls on links that also lose UDP or have a small MTU, because other checks report those.
 	isBroken := func(l link) bool {

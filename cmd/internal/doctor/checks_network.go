@@ -17,7 +17,6 @@ func (l link) dataClosed() bool { return l.Rep.Closed() || l.Pull.Closed() }
 
 func (l link) onePort() bool { return l.from.OnePort && l.to.OnePort }
 
-// isBlocked reports whether no port responds.
 func (l link) isBlocked() bool {
 	return l.Gossip.Closed() && l.UDP != status.Open && l.Rep != status.Open && l.Pull != status.Open
 }
@@ -93,7 +92,6 @@ func failedNodes(e *evidence) (found []Finding) {
 	return found
 }
 
-// keepsReturning reports whether n was listed as failed twice within a short time.
 func (e *evidence) keepsReturning(n *node) bool {
 	failures := 0
 	for _, event := range e.events {
@@ -114,7 +112,6 @@ func (e *evidence) sharedTag(group []*node) string {
 	return ""
 }
 
-// A blockage is a node together with its broken incoming and outgoing links.
 type blockage struct {
 	*node
 	in, out []link

@@ -66,7 +66,6 @@ func skewedClocks(e *evidence) (found []Finding) {
 	return found
 }
 
-// fullPercent is the usage of a limit above which there is a finding.
 const fullPercent = 80
 
 func fullLimits(e *evidence) (found []Finding) {
