@@ -63,7 +63,6 @@ func mayRepeat(err error, unsent string) bool {
 	return ok && f.Code == api.CodeUnreachable && (f.Outcome == api.NotDelivered || f.Outcome == unsent)
 }
 
-// callError is like publicError, but also recognizes a call that failed because the client was closed.
 func (c *Client) callError(ctx context.Context, err error) error {
 	f, ok := errors.AsType[*api.Fault](err)
 	if ok && ctx.Err() == nil && c.accepting.Err() != nil && (f.Code == api.CodeCanceled || f.Code == api.CodeUnreachable) {
@@ -118,7 +117,6 @@ func (a *activeCalls) close() {
 	a.isClosed = true
 }
 
-// wait waits until no call is left or ctx is done, and returns the number of remaining calls.
 func (a *activeCalls) wait(ctx context.Context) int {
 	a.mu.Lock()
 	defer a.mu.Unlock()

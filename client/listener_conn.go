@@ -127,7 +127,6 @@ func (c *connection) relayStop() {
 	}
 }
 
-// reached waits until stage is done. It returns false if the connection is closed first.
 func (c *connection) reached(stage context.Context) bool {
 	select {
 	case <-stage.Done():

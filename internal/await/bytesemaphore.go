@@ -85,7 +85,6 @@ func (s *ByteSemaphore) ReleaseClaim(c *Claim) {
 	}
 }
 
-// withdraw removes a waiting claim. It returns false if the claim has been granted.
 func (s *ByteSemaphore) withdraw(c *Claim) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()

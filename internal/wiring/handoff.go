@@ -28,7 +28,6 @@ func (c *HandoffCount) Remove() {
 
 func (c *HandoffCount) Open() int { return int(c.open.Load()) }
 
-// Wait waits until all messages are finished or ctx is done, and returns how many remain.
 func (c *HandoffCount) Wait(ctx context.Context) int {
 	for {
 		emptied := c.emptied.Next()

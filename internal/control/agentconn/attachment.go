@@ -23,7 +23,6 @@ type attachment struct {
 	message    api.Message // reused for each event, unless answers is set
 }
 
-// attachmentRef is the ref of a session's only attachment.
 var attachmentRef = frame.NumberRef(0)
 
 func attach(s *session, kind string, opts api.ListenOptions) *attachment {

@@ -86,7 +86,6 @@ func (c *Client) Members(ctx context.Context) (members []api.Member, err error) 
 	return members, err
 }
 
-// Join makes the agent contact seeds; it returns how many answered.
 func (c *Client) Join(ctx context.Context, seeds []string) (int, error) {
 	return PostJSON[int](ctx, c, api.PathJoin, seeds)
 }
@@ -95,7 +94,6 @@ func (c *Client) Forget(ctx context.Context, names []string) ([]string, error) {
 	return PostJSON[[]string](ctx, c, api.PathForget, names)
 }
 
-// Reload makes the agent read its files again, and waits until the new handlers are serving.
 func (c *Client) Reload(ctx context.Context, opts api.ReloadOptions) (api.Reload, error) {
 	return PostJSON[api.Reload](ctx, c, api.PathReload, opts)
 }
@@ -105,7 +103,6 @@ func (c *Client) Leave(ctx context.Context) error {
 	return err
 }
 
-// LeaveWithBacklog is like Leave, but also returns what remains in the agent's outbox.
 func (c *Client) LeaveWithBacklog(ctx context.Context) (remains api.OutboxContents, err error) {
 	err = c.Call(ctx, "", http.MethodPost, api.PathLeave, nil, nil, &remains)
 	return remains, err
@@ -141,7 +138,6 @@ func (c *Client) Lookup(ctx context.Context, node, service string) (at api.Provi
 	return at, err
 }
 
-// Offer makes the agent's node offer o until ctx is done.
 func (c *Client) Offer(ctx context.Context, o api.Offer) iter.Seq2[api.Provider, error] {
 	q := url.Values{api.ParamSession: {o.Session}, api.ParamService: {o.Service}, api.ParamEndpoint: {o.Endpoint}}
 	if o.Shared {
@@ -158,7 +154,6 @@ func (c *Client) Subscribe(ctx context.Context, opts api.ListenOptions) iter.Seq
 	return c.events(ctx, api.PathSubscribe, opts)
 }
 
-// Recipients lists the members of the group to.Node.
 func (c *Client) Recipients(ctx context.Context, to api.SendOptions) (r api.Recipients, err error) {
 	err = c.Call(ctx, api.NotDelivered, http.MethodGet, api.PathRecipients, to.Query(), nil, &r)
 	return r, err

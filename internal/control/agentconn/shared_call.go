@@ -118,7 +118,6 @@ func (s *SharedSession) abandon(ref frame.Ref, t *ticket) {
 	}
 }
 
-// register assigns a ref to request. It reports false if the session is closed.
 func (s *SharedSession) register(c *call, request *frame.FromClient) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -174,7 +174,6 @@ func (c *Client) frozen(err error, outcome string) *api.Fault {
 	return noResponse(api.CodeUnreachable, outcome, what, ": it may be stopped or overloaded", api.Advise("see its log for details"), err)
 }
 
-// noResponse returns a fault with the message what + " (" + outcome + ")" + detail. Its Cause omits the outcome.
 func noResponse(code api.Code, outcome, what, detail string, advice api.Advice, err error) *api.Fault {
 	f := api.Explain(code, outcome, what+inParens(outcome)+detail, advice, err)
 	f.Cause = what + detail
@@ -268,7 +267,6 @@ func openStream[T any](ctx context.Context, c *Client, method, path string, q ur
 	}, nil
 }
 
-// decode reads the next line of a stream. A StreamEnd is returned as its *Fault.
 func decode[T any](dec *json.Decoder) (v T, err error) {
 	var raw json.RawMessage
 	if err := dec.Decode(&raw); err != nil {

@@ -9,7 +9,6 @@ const LanguageGo = "go"
 // ignore it.
 const HeaderLanguage = "Parley-Language"
 
-// Options that select the local agent.
 var (
 	OptionSocket = Option{Name: "socket"}
 	OptionAgent  = Option{Name: "agent"}

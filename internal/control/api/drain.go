@@ -19,7 +19,6 @@ type OutboxContents struct {
 
 func (b OutboxContents) Undelivered() uint64 { return b.Waiting + b.Delayed }
 
-// Counts returns the counts that are not zero, such as "2 waiting messages, 1 dead letter".
 func (b OutboxContents) Counts() string {
 	var counts []string
 	add := func(n uint64, noun string) {

@@ -120,7 +120,6 @@ var options = []Option{
 	{Name: "require", public: []string{KindPublish}, field: func(t *SendOptions) any { return &t.Require }},
 }
 
-// PublicOptions returns the options that the gateway and sessions accept for a kind of message.
 func PublicOptions(kind string) []Option {
 	return slices.DeleteFunc(slices.Clone(options), func(o Option) bool { return !slices.Contains(o.public, kind) })
 }
@@ -147,7 +146,6 @@ func (t SendOptions) Group() string {
 	return ""
 }
 
-// Query returns t as parameters, without the options that are not set.
 func (t SendOptions) Query() url.Values {
 	q := url.Values{ParamNode: {t.Node}, ParamTopic: {t.Topic}}
 	for _, o := range options {

@@ -49,7 +49,6 @@ func (o JobOptions) parseAt() (time.Time, error) {
 	return humantime.ParseTime(o.At, nil)
 }
 
-// pastTolerance is how old a start time may be and still mean "now".
 const pastTolerance = 5 * time.Second
 
 func (t SendOptions) PastWarning() string {

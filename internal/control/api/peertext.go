@@ -48,7 +48,6 @@ func (f *Fault) parseStatement() {
 	}
 }
 
-// parseCause derives Cause from the message text, by removing the description of the call and its outcome.
 func (f *Fault) parseCause() {
 	if _, cause, ok := strings.Cut(f.opening(), fmt.Sprintf(wiretext.Failed, "", f.Outcome)); ok {
 		f.Cause = cause
@@ -90,7 +89,6 @@ func (j Job) isDenied() bool {
 		j.State == StateDone && strings.HasPrefix(j.Why, wiretext.ResultForbidden)
 }
 
-// WithoutWarning removes a warning that the agent added with [Stored.WithWarning].
 func (s Stored) WithoutWarning(warning string) Stored {
 	s.Warning = strings.TrimPrefix(strings.TrimPrefix(s.Warning, warning), "; ")
 	return s

@@ -44,7 +44,6 @@ func (p Published) suggestion() string {
 	return DidYouMean(strconv.Quote(p.Similar))
 }
 
-// ListenerAdvice returns the advice for a user who publishes on a topic that node only listens to.
 func ListenerAdvice(node, topic string) string {
 	return fmt.Sprintf(`%s listens to %s, but listeners receive only messages sent to their node: use "parley send --topic %s %s", or run "parley subscribe %[3]s"`,
 		display.Word(node), display.Word(topic), display.Argument(topic, "TOPIC"), display.Argument(node, "NODE"))

@@ -18,7 +18,6 @@ import (
 
 const MaxParallel = 1024
 
-// The options that only a query has.
 var (
 	OptionParallel = Option{Name: "parallel"}
 	OptionFailFast = Option{Name: "fail_fast", long: "fail-fast"}

@@ -33,7 +33,6 @@ func StillLeaving(longest time.Duration, err error) *Fault {
 	return f
 }
 
-// TimeToLeave returns the duration of a [StillLeaving] fault. It reports false for any other error.
 func TimeToLeave(err error) (time.Duration, bool) {
 	if f, ok := errors.AsType[*Fault](err); ok {
 		return f.leaveWithin, f.leaveWithin > 0

@@ -1,6 +1,5 @@
 package api
 
-// Paths at the control socket.
 const (
 	PathInfo        = "/v1/info"
 	PathMembers     = "/v1/members"

@@ -84,7 +84,6 @@ func isPlainText[T string | []byte](text T) bool {
 	return true
 }
 
-// isPlain marks the ASCII characters that need no escaping in a JSON string.
 var isPlain = func() (plain [256]bool) {
 	for c := ' '; c < 0x7f; c++ {
 		plain[c] = c != '"' && c != '\\'

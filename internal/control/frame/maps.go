@@ -55,7 +55,6 @@ func (f *FromAgent) AppendValue(b, value []byte, raw bool) []byte {
 	return end(appendBody(f.appendOpen(b), value))
 }
 
-// ValuePieces is like [FromAgent.AppendValue], but encodes the frame incrementally.
 func (f *FromAgent) ValuePieces(value []byte, raw bool) Pieces {
 	return newPieces(f.appendOpen(nil), value, raw, "}\n")
 }

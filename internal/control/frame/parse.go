@@ -85,7 +85,6 @@ func splitFields(line []byte) (given map[string]json.RawMessage, err error) {
 	return given, nil
 }
 
-// takeFields decodes all fields, continuing past invalid ones, and returns the first error.
 func (f *FromClient) takeFields(layout layout, given map[string]json.RawMessage) (err error) {
 	f.setDefaults()
 	namesGroup := isGiven(given, api.ParamTo)

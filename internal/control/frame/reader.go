@@ -105,8 +105,6 @@ func (r *Reader) readHead(f *FromClient) (size int64, err error) {
 	return parse(line, f)
 }
 
-// skipLongLine discards a line of more than MaxLine bytes without buffering it. Its results are like those of
-// readHead.
 func (r *Reader) skipLongLine(f *FromClient) (size int64, err error) {
 	why := api.NewFault(api.CodeTooLarge, "", fmt.Sprintf("%v; a body can be up to %d bytes", errLongLine, api.MaxMessage), nil)
 	var s skimmer
@@ -201,8 +199,6 @@ func (r *Reader) fill(n, most int) error {
 	return nil
 }
 
-// grow makes space for r.unread to reach n bytes, and for a reasonably large read. The buffer does not grow beyond
-// largest.
 func (r *Reader) grow(n, largest int) {
 	size := max(len(r.buf), minBuffer)
 	if r.filled && size < bulkBuffer {

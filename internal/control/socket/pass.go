@@ -43,7 +43,6 @@ func Pass(control, conn net.Conn) error {
 	return writeSocket(unix, binary.BigEndian.AppendUint64(nil, uint64(onward)), tcp)
 }
 
-// AwaitReceipt waits until the other process confirms the next connection that was passed over control.
 func AwaitReceipt(control net.Conn) error {
 	_, err := io.ReadFull(control, make([]byte, 1))
 	return err

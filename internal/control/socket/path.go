@@ -9,7 +9,6 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
-// CheckPath returns the error that Listen would return for a URL, or for a path that is too long.
 func CheckPath(path string) error {
 	_, err := absolutePath(path)
 	return err

@@ -65,7 +65,6 @@ func (r *Rule) Bypass(now, deadline time.Time) *Wait {
 	return &Wait{rule: r, arrived: now, started: now, timeout: deadline.Sub(now)}
 }
 
-// reachedCutoff reports whether the cutoff has passed when the timer fires. If not, it resets the timer.
 func (w *Wait) reachedCutoff() bool {
 	w.rule.mu.Lock()
 	defer w.rule.mu.Unlock()

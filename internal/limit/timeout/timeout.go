@@ -138,7 +138,6 @@ func (c *Context) Elapsed() (d time.Duration, paused bool) {
 	return time.Since(c.start), false
 }
 
-// Explain adds the limit to a handler's error if the limit has expired.
 func (c *Context) Explain(err error) error {
 	if err == nil || !c.expired() || errors.Is(err, &c.limit) {
 		return err

@@ -70,7 +70,6 @@ func (t *Table) clone() map[string]*Streak {
 // Failed adds a message to the topic's streak. notNow means that the handler postponed the message.
 func (t *Table) Failed(topic, text string, notNow bool) { t.FailedJob(topic, "", text, notNow) }
 
-// FailedJob is like Failed, for a message that may be a stored group job; see [Jobs.Add].
 func (t *Table) FailedJob(topic, id, text string, notNow bool) {
 	if t == nil {
 		return

@@ -111,8 +111,6 @@ func Handshake(ctx context.Context, raw net.Conn, config *tls.Config, certified 
 	return nil, err
 }
 
-// checkNotWeb rejects a server that selected none of the offered protocols, or whose certificate has DNS names but no
-// node name.
 func checkNotWeb(cs tls.ConnectionState) error {
 	cert := cs.PeerCertificates[0]
 	if cs.NegotiatedProtocol == "" || len(cert.URIs) == 0 && len(cert.DNSNames) > 0 {

@@ -27,7 +27,6 @@ const (
 
 type Lookup = func(ctx context.Context, network, host string) ([]netip.Addr, error)
 
-// name is the DNS name from which an address was resolved.
 type name struct {
 	host   string
 	needed bool // the proxy must be given the name instead of the address

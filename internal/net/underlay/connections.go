@@ -21,7 +21,6 @@ func ListenConnections(router Router) net.Listener {
 	return router.Share(&unbound{closed: make(chan struct{})})
 }
 
-// unbound is a listener without a socket.
 type unbound struct {
 	closed  chan struct{}
 	closing sync.Once

@@ -17,7 +17,6 @@ const (
 	drainLimit = 30 * time.Second
 )
 
-// UndrainedWarning is the log line for the connections that Drain leaves unfinished.
 const UndrainedWarning = "stopping before other nodes' pushes are relayed; a running sender resends them, unless it or its receiver runs release 0.3 or older"
 
 // PushSplices tracks the push connections that a node relays for other nodes. Older senders never resend a push that

@@ -66,7 +66,6 @@ func (b *Browser) Check(err error) {
 	}
 }
 
-// Reply has the fields of all results that the tests read.
 type Reply struct {
 	TargetID, SessionID string
 	Data                []byte

@@ -10,7 +10,6 @@ import (
 	"testing"
 )
 
-// tries is how many exact measurements must exceed the limit before a check fails.
 const tries = 20
 
 // Allocs runs f, and fails the test if f allocates more than 2*input bytes plus 64 KiB. Other goroutines and cold pools

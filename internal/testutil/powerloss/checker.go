@@ -6,7 +6,6 @@ import (
 	"strings"
 )
 
-// TB is the part of *testing.T and *rapid.T that a Checker needs.
 type TB interface {
 	Helper()
 	Fatalf(format string, args ...any)

@@ -224,7 +224,6 @@ func (d *dial) awaitAnswer(ctx context.Context, s syn) error {
 	return answer
 }
 
-// arrive creates the stream if the other end is listening or is dialing this end.
 func (d *dial) arrive(s syn) error {
 	n := d.p.n
 	n.mu.Lock()
@@ -262,7 +261,6 @@ func (d *dial) arrive(s syn) error {
 	return nil
 }
 
-// mirrorsLocked reports whether each of two dials is addressed to the source of the other.
 func (d *dial) mirrorsLocked(other *dial) bool {
 	return other != d && other.seenAs == d.to && other.to == d.seenAs && other.from.scope() == d.from.scope()
 }

@@ -238,7 +238,6 @@ func (f *Fault) add(other *Fault) {
 	}
 }
 
-// failPartitionedStreams fails the streams whose path is still in the partition that started at since.
 func (n *Network) failPartitionedStreams(since time.Time) {
 	n.mu.Lock()
 	defer n.mu.Unlock()

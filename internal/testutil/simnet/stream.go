@@ -243,7 +243,6 @@ func (s *stream) resendLocked(g *segment, now time.Time) {
 	s.scheduleDeliveryLocked(took)
 }
 
-// deliverPartLocked delivers the given fraction of the first segment, in preparation for a reset.
 func (s *stream) deliverPartLocked(part float64) {
 	if len(s.queue) > 0 && !s.peer.closed && len(s.peer.buf) < window {
 		data := s.queue[0].data
@@ -381,7 +380,6 @@ func (s *stream) opError(op string, err error) error {
 	return &net.OpError{Op: op, Net: "tcp", Source: s.LocalAddr(), Addr: s.RemoteAddr(), Err: err}
 }
 
-// A deadline wakes the goroutines that wait on changed when it passes.
 type deadline struct {
 	at      time.Time
 	timer   *time.Timer
