@@ -43,7 +43,6 @@ func ineffectiveProtections(e *evidence) (found []Finding) {
 	return found
 }
 
-// differingRevocations finds the nodes that may still serve a revoked node.
 func differingRevocations(e *evidence) (found []Finding) {
 	lists := make(map[string]rekey.RevocationList)
 	for _, n := range e.nodes {

@@ -99,7 +99,6 @@ func (e *evidence) rejecters() map[string]dispute {
 	return all
 }
 
-// isAccepted reports whether any other node has answered the examining one.
 func (e *evidence) isAccepted() bool {
 	return slices.ContainsFunc(e.nodes, func(n *node) bool { return n.Report != nil && !n.self })
 }
@@ -161,7 +160,6 @@ func (e *evidence) rejectedOwners(owners map[string]dispute) (found []Finding) {
 	return found
 }
 
-// wrongRejecters finds the peers that reject valid certificates.
 func (e *evidence) wrongRejecters(rejecters map[string]dispute) (found []Finding) {
 	for peer, d := range sorted(rejecters) {
 		isNamed := slices.ContainsFunc(e.byAddr[peer], func(m *node) bool { return len(rejecters[m.Name].by) > 0 })

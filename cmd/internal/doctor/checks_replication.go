@@ -29,8 +29,6 @@ func describeTolerance(s *replication.Status) string {
 	return "The outbox is available, and tolerates the failure of " + display.Count(s.FailureTolerance, "more server") + "."
 }
 
-// serverProblems finds the servers that report a problem that needs an operator. Servers with the same problem share
-// a finding.
 func serverProblems(e *evidence) (found []Finding) {
 	byProblem := make(map[string][]*node)
 	for n := range e.reporters {
@@ -102,7 +100,6 @@ func missingLeader(e *evidence) []Finding {
 	return []Finding{f}
 }
 
-// absentServers returns a status that marks every --outbox-at server as missing, or nil if any of them is alive.
 func (e *evidence) absentServers() *replication.Status {
 	var listed []string
 	for list := range e.outboxUsers() {

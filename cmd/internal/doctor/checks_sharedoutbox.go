@@ -22,7 +22,6 @@ func hasSharedOutbox(e *evidence) bool {
 	return false
 }
 
-// sharedOutboxFaults checks that all nodes specify the same host in --outbox-at, and that the host serves the outbox.
 func sharedOutboxFaults(e *evidence) (found []Finding) {
 	if hasReplication(e) {
 		return outboxListFaults(e)

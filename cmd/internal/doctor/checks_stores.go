@@ -35,7 +35,6 @@ func describeStore(n *node, s status.Store) string {
 	return words(s.Name) + " of " + name(n.Name)
 }
 
-// failingStores finds the stores that are disabled, are using a damaged file, or cannot be written.
 func failingStores(e *evidence) (found []Finding) {
 	for n := range e.reporters {
 		for _, s := range n.Stores {

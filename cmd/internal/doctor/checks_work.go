@@ -16,10 +16,10 @@ import (
 
 // A troubledHandler aggregates a handler that has the same problem on one or more nodes, as in a pool of workers.
 type troubledHandler struct {
-	status.Handler        // as reported by the first node
-	Finding               // only Nodes and Since are set initially
-	first          string // name of the first node
-	messages       int    // unhandled messages, summed over the nodes
+	status.Handler // as reported by the first node
+	Finding        // only Nodes and Since are set initially
+	first          string
+	messages       int // unhandled messages, summed over the nodes
 	starting       int
 	running        int
 	lastFailure    time.Time // the latest on any node, by this node's clock
@@ -59,7 +59,6 @@ func (e *evidence) troubledHandlers(trouble status.Trouble) (all []*troubledHand
 	return all
 }
 
-// handlerName describes a handler by its topics and groups: "worker for `resize` in `@pool`".
 func handlerName(h status.Handler) string {
 	noun := "handler"
 	switch {
