@@ -62,7 +62,6 @@ type link struct {
 	*status.Link
 }
 
-// earlierRelease is the version shown for a node that does not support the status query.
 const earlierRelease = "earlier release"
 
 func (n *node) alive() bool { return n.Status == cluster.Alive }

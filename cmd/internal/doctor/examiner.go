@@ -24,7 +24,7 @@ type Query struct {
 	Node   string `json:"node,omitempty"`   // only findings that involve this node
 	Gather bool   `json:"gather,omitempty"` // for a bug report: include the raw reports, and omit tags
 
-	// Report requests only the report of Node, instead of a diagnosis; see Examiner.Report.
+	// Report requests only the report of Node, instead of a diagnosis.
 	Report bool `json:"report,omitempty"`
 
 	// Public is for unauthenticated readers. Like Gather, it omits the errors of handlers and reloads, which may
@@ -83,8 +83,8 @@ type Examiner struct {
 	entries map[string]*entry // by name, for live members
 	renewed time.Time         // when queries were last started
 
-	examining int         // calls of collect in progress
-	discard   *time.Timer // see discardLater
+	examining int // calls of collect in progress
+	discard   *time.Timer
 }
 
 // An entry is the state of the queries to one instance of a node.

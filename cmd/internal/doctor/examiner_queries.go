@@ -162,7 +162,6 @@ func (x *Examiner) askAll(ctx context.Context, queries []query) {
 	}
 }
 
-// takeSlot returns false if ctx is done before a slot is free.
 func (x *Examiner) takeSlot(ctx context.Context) bool {
 	if ctx.Err() != nil {
 		return false
@@ -217,7 +216,6 @@ func (x *Examiner) ask(name string, q status.Query, waitLonger bool) result {
 	return r
 }
 
-// stalls reports whether a live leaf connects, and then does not finish its handshake.
 func (x *Examiner) stalls(leaf string) bool {
 	if m, _ := x.node.Cluster.Member(leaf); m.Status != cluster.Alive || leaf == x.node.Name() {
 		return false

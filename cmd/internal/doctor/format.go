@@ -18,13 +18,11 @@ func longText(s string) string { return strings.ReplaceAll(fmt.Sprintf("%.1000s"
 // name marks a name, address or topic in a sentence.
 func name(s string) string { return "`" + text(s) + "`" }
 
-// words turns a snake_case identifier into words.
 func words(s string) string { return strings.ReplaceAll(text(s), "_", " ") }
 
 // Plain removes the backquotes that mark names in a sentence.
 func Plain(sentence string) string { return strings.ReplaceAll(sentence, "`", "") }
 
-// names formats a list of names without duplicates. If there are more than four, it shows three and counts the rest.
 func names(all []string) string {
 	all = distinct(all)
 	for i, s := range all {

@@ -17,8 +17,7 @@ type obstacle struct {
 	command string
 }
 
-// obstacleOf determines why n cannot be dialed. It compares n's bound address, its advertised address, and the source
-// address that a member saw. n.Reach must not be nil.
+// obstacleOf determines why n cannot be dialed. n.Reach must not be nil.
 func obstacleOf(n *node) obstacle {
 	r, back := n.Reach, n.Reach.DialBack
 	switch {
@@ -72,7 +71,6 @@ func isSeenAsIngress(n *node) bool {
 	})
 }
 
-// onLoopback diagnoses a node that listens only on loopback, as an agent without --bind does.
 func onLoopback(r *status.Reach) obstacle {
 	o := obstacle{
 		kind: ": it listens only on loopback", why: "Other machines cannot connect to " + name(r.Bound.String()) + ".",
@@ -109,7 +107,6 @@ func wrongAddress(r *status.Reach) obstacle {
 	return o
 }
 
-// behindNAT diagnoses a node whose connections come from a NAT router.
 func behindNAT(r *status.Reach) obstacle {
 	router := r.DialBack.SeenAs
 	o := obstacle{
@@ -124,7 +121,6 @@ func behindNAT(r *status.Reach) obstacle {
 	return o
 }
 
-// behindFirewall diagnoses a node that advertises the correct address but cannot be dialed there.
 func behindFirewall(n *node) obstacle {
 	r := n.Reach
 	program := "iptables"

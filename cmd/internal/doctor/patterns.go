@@ -26,7 +26,6 @@ func invitationsOf(state *charter.State, now time.Time) invitations {
 	return all
 }
 
-// patternOf returns the invitation pattern that admitted a node, such as worker-*, or "" if there is none.
 func (e *evidence) patternOf(node string) string {
 	if e.invited.named[node] {
 		return ""

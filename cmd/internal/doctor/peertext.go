@@ -18,7 +18,6 @@ func (d dispute) isAboutCharter() bool {
 	return strings.Contains(d.reason, wiretext.UnknownInvitation) || strings.Contains(d.reason, wiretext.UnknownIssuer)
 }
 
-// isAboutForeignCertificate reports whether the certificate may be from another CA or cluster.
 func (d dispute) isAboutForeignCertificate() bool {
 	return d.isAboutCharter() || strings.Contains(d.reason, wiretext.UnknownCA) || strings.Contains(d.reason, wiretext.OtherCluster)
 }
@@ -64,10 +63,8 @@ func isRevokedSeed(joinError string) bool {
 	return strings.Contains(joinError, wiretext.PeerRefused+wiretext.Revoked)
 }
 
-// hasNoWorkers reports whether an outbox's reason for waiting is that the group is empty.
 func hasNoWorkers(why string) bool { return why == wiretext.NoWorkers }
 
-// isSenderCutOff reports whether an outbox's reason for waiting is that its node is a leaf without a home.
 func isSenderCutOff(why string) bool { return why == wiretext.SenderCutOff }
 
 func isBehindProxy(reason string) bool { return reason == wiretext.LeafBehindProxy }

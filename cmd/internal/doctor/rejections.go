@@ -101,8 +101,6 @@ func (e *evidence) isEcho(n *node, r status.Rejection) bool {
 	return false
 }
 
-// explain marks a rejected peer as explained. If the peer is the examining node, it also marks all nodes that are not
-// alive.
 func (e *evidence) explain(peer string) {
 	e.explained[peer] = true
 	if peer == e.self {
