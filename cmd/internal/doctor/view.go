@@ -55,7 +55,6 @@ type View struct {
 	Reports map[string]status.Answer `json:"reports,omitempty"` // with Query.Gather or Query.Report
 }
 
-// Member is one node in a View.
 type Member struct {
 	Name    string            `json:"name"`
 	Addr    string            `json:"addr"`
@@ -97,7 +96,6 @@ type Event struct {
 	Text string    `json:"text"`
 }
 
-// view diagnoses the evidence. With q.Node, only findings that involve that node count.
 func (e *evidence) view(q Query) View {
 	v := View{Now: e.now, Node: e.self, Reach: e.reach(), Events: e.history(), Backlog: e.backlog()}
 	v.Findings, v.Notes, v.Passed = e.diagnose(q.Node)
@@ -239,7 +237,6 @@ func Percent(l status.Limit) float64 {
 
 const maxHistory = 10
 
-// history merges this node's member events with the peers and messages that it rejected.
 func (e *evidence) history() (all []Event) {
 	for _, event := range e.events {
 		text := fmt.Sprintf("%s %s.", name(event.Node), event.Type)

@@ -217,7 +217,6 @@ func (n *node) activity() backlog.Activity {
 	return *friend.Of(n.Report).Activity()
 }
 
-// queues sums the stored messages of all outboxes by receiving node. It omits messages for groups.
 func (e *evidence) queues() []Queue {
 	byNode := make(map[string]Queue)
 	for n := range e.reporters {

@@ -64,7 +64,6 @@ type Assessment struct {
 	Command  string    `json:"command,omitempty"`
 }
 
-// assess sets the states of the group and its workers, and puts the workers with a problem first.
 func (g *Group) assess(overloads map[string]overloadedReceiver) {
 	isOverloaded := g.Shed > 0 || g.isFallingBehind()
 	for i := range g.Workers {

@@ -28,7 +28,6 @@ type Lineage struct {
 	Former     []string `json:"former,omitempty"` // the servers of earlier generations
 }
 
-// Supersedes reports whether l is a later generation of other.
 func (l Lineage) Supersedes(other Lineage) bool {
 	return l.ID == other.ID && l.Generation > other.Generation
 }

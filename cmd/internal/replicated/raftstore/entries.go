@@ -39,7 +39,6 @@ func (l entries) before(index uint64) entries {
 
 func (l entries) after(index uint64) entries { return l[len(l.before(index+1)):] }
 
-// at returns nil if the log has no such entry.
 func (l entries) at(index uint64) *raft.Log {
 	if len(l) == 0 || index < l[0].Index || index > l.lastIndex() {
 		return nil

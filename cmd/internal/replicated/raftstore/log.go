@@ -9,7 +9,6 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// FirstIndex implements raft.LogStore.
 func (s *Store) FirstIndex() (uint64, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -19,14 +18,13 @@ func (s *Store) FirstIndex() (uint64, error) {
 	return s.contents.entries[0].Index, nil
 }
 
-// LastIndex implements raft.LogStore.
 func (s *Store) LastIndex() (uint64, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.contents.entries.lastIndex(), nil
 }
 
-// GetLog implements raft.LogStore. AppendedAt is the time at which this server stored the entry, by its own clock.
+// GetLog sets AppendedAt to the time at which this server stored the entry, by its own clock.
 func (s *Store) GetLog(index uint64, into *raft.Log) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -38,10 +36,8 @@ func (s *Store) GetLog(index uint64, into *raft.Log) error {
 	return nil
 }
 
-// StoreLog implements raft.LogStore.
 func (s *Store) StoreLog(e *raft.Log) error { return s.StoreLogs([]*raft.Log{e}) }
 
-// StoreLogs implements raft.LogStore.
 func (s *Store) StoreLogs(logs []*raft.Log) error {
 	return s.write(func() error {
 		added, now := make(entries, len(logs)), time.Now()
@@ -86,14 +82,12 @@ func (s *Store) commit(change func(*Contents)) error {
 	return nil
 }
 
-// Get implements raft.StableStore.
 func (s *Store) Get(key []byte) ([]byte, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.contents.meta.Votes[string(key)], nil
 }
 
-// GetUint64 implements raft.StableStore.
 func (s *Store) GetUint64(key []byte) (uint64, error) {
 	value, err := s.Get(key)
 	if len(value) != 8 {
@@ -102,7 +96,7 @@ func (s *Store) GetUint64(key []byte) (uint64, error) {
 	return binary.BigEndian.Uint64(value), err
 }
 
-// Set implements raft.StableStore. It reports errors only through [Store.Healthy].
+// Set reports errors only through [Store.Healthy].
 func (s *Store) Set(key, value []byte) error {
 	s.updateMeta(func(meta *logMeta) {
 		meta.Votes = maps.Clone(meta.Votes)
@@ -111,7 +105,6 @@ func (s *Store) Set(key, value []byte) error {
 	return nil
 }
 
-// SetUint64 implements raft.StableStore.
 func (s *Store) SetUint64(key []byte, n uint64) error {
 	return s.Set(key, binary.BigEndian.AppendUint64(nil, n))
 }
