@@ -38,7 +38,6 @@ type logMeta struct {
 	IsRestored bool              `json:"restored,omitempty"`
 }
 
-// logFile appends records to a log.
 type logFile struct {
 	fsutil.File
 	sum       checksum

@@ -36,7 +36,6 @@ func (c *checksum) add(parts ...[]byte) {
 	}
 }
 
-// appendRecord appends a record whose payload is head followed by body.
 func (c *checksum) appendRecord(b, head, body []byte) []byte {
 	b = binary.BigEndian.AppendUint32(b, uint32(len(head)+len(body)))
 	c.add(b[len(b)-4:], head, body)
@@ -49,7 +48,7 @@ func headerRecord(payload []byte) []byte { return new(checksum).appendRecord(nil
 type recordReader struct {
 	name    string // the file's name, for errors
 	from    *bufio.Reader
-	offset  int64 // offset of the next record
+	offset  int64
 	sum     checksum
 	payload bytes.Buffer
 }

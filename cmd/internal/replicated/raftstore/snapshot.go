@@ -113,7 +113,6 @@ func (s *Store) Snapshot() SnapshotInfo {
 	return s.contents.snapshot
 }
 
-// List implements raft.SnapshotStore.
 func (s *Store) List() ([]*raft.SnapshotMeta, error) {
 	if info := s.Snapshot(); info.Index > 0 {
 		return []*raft.SnapshotMeta{&info.SnapshotMeta}, nil
@@ -121,7 +120,7 @@ func (s *Store) List() ([]*raft.SnapshotMeta, error) {
 	return nil, nil
 }
 
-// Open implements raft.SnapshotStore. It always opens the latest snapshot, and never returns a damaged one.
+// Open always opens the latest snapshot, and never returns a damaged one.
 func (s *Store) Open(string) (*raft.SnapshotMeta, io.ReadCloser, error) {
 	info, body, err := OpenSnapshot(s.dir)
 	if err != nil {

@@ -16,7 +16,7 @@ const syncBytes = 8 << 20
 
 var errOutdated = errors.New("a newer snapshot is already stored")
 
-// Create implements raft.SnapshotStore. The body must have the format of [WriteChunks].
+// Create starts a snapshot, whose body must have the format of [WriteChunks].
 func (s *Store) Create(version raft.SnapshotVersion, index, term uint64, servers raft.Configuration, serversIndex uint64, _ raft.Transport) (raft.SnapshotSink, error) {
 	meta := raft.SnapshotMeta{Version: version, Index: index, Term: term, Configuration: servers, ConfigurationIndex: serversIndex}
 	return s.CreateAt(meta, time.Now())
@@ -69,7 +69,6 @@ func (w *snapshotSink) Cancel() error {
 	return nil
 }
 
-// Close verifies the new snapshot, replaces the previous one, and compacts the log.
 func (w *snapshotSink) Close() error {
 	s := w.store
 	defer s.discard(w.file)

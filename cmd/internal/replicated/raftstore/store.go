@@ -121,7 +121,6 @@ func (s *Store) Close() {
 // Healthy returns a context that is canceled with the cause of the Store's failure.
 func (s *Store) Healthy() context.Context { return s.healthy }
 
-// Stats describes a Store.
 type Stats struct {
 	Identity
 	Position      Position
@@ -135,7 +134,7 @@ type Stats struct {
 	SyncTime time.Duration
 }
 
-// Stats returns the current statistics. It never waits for the disk.
+// Stats never waits for the disk.
 func (s *Store) Stats() Stats {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -23,12 +23,10 @@ const (
 	recoverFile  = "recover" // in replicaDir; see Recover
 )
 
-// HasReplica reports whether the directory of a shared outbox has the files of a server.
 func HasReplica(dir string) bool {
 	return newDirectory(dir).has(replicaDir) || newDirectory(dir).has(readyDir)
 }
 
-// HasHostFile reports whether the directory of a shared outbox has the file of a single host.
 func HasHostFile(dir string) bool { return newDirectory(dir).has(hostFile) }
 
 type directory struct {

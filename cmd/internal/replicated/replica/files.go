@@ -80,7 +80,6 @@ func (u usage) shouldCompact(logLimit int64, mayShrink bool) bool {
 	return u.free > u.compactionNeeds()+minGain/2 && (u.Uncompacted > logLimit || isShort || isOversized)
 }
 
-// maintainFiles compacts the log, and replaces a damaged snapshot with the contents in memory.
 func (v *voter) maintainFiles() {
 	compacted := time.Now()
 	for await.Sleep(v.running, pollInterval) {

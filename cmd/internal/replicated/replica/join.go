@@ -89,7 +89,6 @@ func (s *Server) rejoin(cause error) error {
 	})
 }
 
-// joinNextLeader reports the problem p until there is a leader, and then replaces the server's files.
 func (s *Server) joinNextLeader(p problem) error {
 	s.setProblem(p)
 	for s.awaitReports() {
