@@ -43,7 +43,7 @@ func (s *state) sign(purpose string, message [][]byte) ([]byte, error) {
 }
 
 // Open verifies a seal from [Identity.Seal] or [Identity.ShortSeal] against the purpose and message, and returns the
-// signer.
+// signer. The result is shared between calls and must not be modified.
 //
 // Errors: [*PeerError].
 func (id *Identity) Open(seal []byte, purpose string, message ...[]byte) (*Peer, error) {
