@@ -32,8 +32,7 @@ func (j *journal) Load() (*memkv.Map, time.Duration) {
 	return j.latest.contents, min(max(time.Since(j.latest.changed), 0), j.maxIdle)
 }
 
-// Append implements wiring.Journal. It waits for the state machine, because Raft's future may never complete if Raft
-// shuts down.
+// Append waits for the state machine, because Raft's future may never complete if Raft shuts down.
 func (j *journal) Append(changes memkv.WriteSet) (*memkv.Map, error) {
 	if j.leading.Err() != nil {
 		return nil, wiring.ErrNotAppended

@@ -10,7 +10,6 @@ import (
 
 const minServers = 3
 
-// change is one step toward the wanted Raft configuration.
 type change struct {
 	command raft.ConfigurationChangeCommand
 	id      raft.ServerID

@@ -143,7 +143,6 @@ func decodePoll(body []byte, into any) error {
 	return json.Unmarshal(body, into)
 }
 
-// newerPeerLocked returns a problem if the reports of a peer have an unknown format.
 func (s *Server) newerPeerLocked() problem {
 	var newer string
 	for name, p := range s.peers {

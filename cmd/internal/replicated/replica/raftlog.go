@@ -29,7 +29,6 @@ func (l *raftLog) logger() hclog.Logger {
 	return logger
 }
 
-// Accept implements hclog.SinkAdapter.
 func (l *raftLog) Accept(_ string, level hclog.Level, message string, args ...any) {
 	attributes := make([]any, len(args))
 	for i, arg := range args {

@@ -12,8 +12,8 @@ import (
 
 // A report is the state that a server returns to the polls of the others.
 type report struct {
-	Version      int      `json:"version,omitempty"` // see pollVersion
-	Servers      []string `json:"servers"`           // the server's --outbox-at; empty once it has retired
+	Version      int      `json:"version,omitempty"`
+	Servers      []string `json:"servers"` // the server's --outbox-at; empty once it has retired
 	IsEmpty      bool     `json:"empty,omitempty"`
 	CanImport    bool     `json:"can_import,omitempty"`
 	IsRecovering bool     `json:"recovering,omitempty"`
@@ -47,7 +47,6 @@ type report struct {
 
 func (r *report) isLeader() bool { return r.Voter != "" && r.Leader == r.Voter }
 
-// names returns the servers in the reporter's list or in its Raft configuration, sorted.
 func (r *report) names() []string { return union(r.Servers, nodesOf(r.Members)) }
 
 // A witness records how much a peer has written, so that the peer can detect a rollback of its own disk.
@@ -107,7 +106,6 @@ func (s *Server) report() *report {
 	return r
 }
 
-// diskProblem reports a disk that is slow or nearly full.
 func (v *voter) diskProblem() problem {
 	u := v.usage()
 	if limit := v.cfg.maxSyncTime(); u.SyncTime > limit {

@@ -141,7 +141,7 @@ func (s *Server) run() {
 	}
 }
 
-// runOnce recovers, joins or runs the replica, depending on the files. It returns nil if it should be called again.
+// runOnce returns nil if it should be called again.
 func (s *Server) runOnce() (err error) {
 	s.unlock() // lock again, in case the directory was deleted
 	if s.lock, err = s.dir.lock(); err != nil {
