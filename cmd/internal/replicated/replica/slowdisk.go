@@ -39,7 +39,6 @@ func (v *view) isBottleneck(limit time.Duration) bool {
 	return fast > len(voters)/2
 }
 
-// shouldYield reports whether this leader has been the bottleneck for slowDiskTimeout.
 func (v *voter) shouldYield(view *view) bool {
 	if !view.self.isLeader() || !view.isBottleneck(v.cfg.maxSyncTime()) {
 		v.lastAdequate = time.Now()

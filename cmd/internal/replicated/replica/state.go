@@ -70,7 +70,6 @@ func (s *state) Persist(sink raft.SnapshotSink) error {
 	})
 }
 
-// Release implements raft.FSMSnapshot.
 func (*state) Release() {}
 
 func (s *state) clone() *state { return &state{s.contents.Clone(), s.changed} }
@@ -83,7 +82,7 @@ type stateMachine struct {
 	fail    context.CancelCauseFunc
 
 	applied atomic.Uint64 // the index of the last command
-	size    atomic.Int64  // size of the contents
+	size    atomic.Int64
 
 	mu      sync.Mutex
 	journal *journal // set while this server is the leader

@@ -18,7 +18,6 @@ import (
 
 // This file prevents two disjoint lists of servers from creating two outboxes.
 
-// surveyBatch is how many members are polled concurrently.
 const surveyBatch = 32
 
 // findOtherOutbox asks the unlisted live members whether they host an outbox, or are about to create one. It records in

@@ -54,12 +54,10 @@ func (v *view) leader() (leader *report) {
 	return leader
 }
 
-// isForeign reports whether this server and another hold different outboxes.
 func (v *view) isForeign(r *report) bool {
 	return !v.self.IsEmpty && !r.IsEmpty && v.self.Lineage.ID != "" && r.Lineage.ID != "" && r.Lineage.ID != v.self.Lineage.ID
 }
 
-// isUnanimous reports whether all the servers in this server's list are running with that list.
 func (v *view) isUnanimous() bool {
 	return !slices.ContainsFunc(v.self.Servers, func(name string) bool {
 		r := v.reports[name]

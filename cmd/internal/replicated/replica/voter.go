@@ -98,7 +98,6 @@ func (v *voter) close() {
 // members returns Raft's latest configuration, which may not be committed yet.
 func (v *voter) members() []raft.Server { return v.raft.GetConfiguration().Configuration().Servers }
 
-// replicatesTo reports whether this server is the leader of term, with id among its followers.
 func (v *voter) replicatesTo(id raft.ServerID, term uint64) bool {
 	return v.leaderTerm() == term && slices.ContainsFunc(v.members(), func(m raft.Server) bool { return m.ID == id })
 }

@@ -42,7 +42,7 @@ func NewClient(running context.Context, servers []string, transport Transport, l
 // Close stops searching for the leader. Call it after the transport has shut down.
 func (c *Client) Close() { c.finder.close() }
 
-// Put implements Store. It stores at most one job, however often it has to repeat the request.
+// Put stores at most one job, however often it has to repeat the request.
 func (c *Client) Put(ctx context.Context, m Message, body []byte, extra wiring.PutOptions) (string, error) {
 	// Validate here, because JSON would silently replace invalid UTF-8.
 	if err := cmp.Or(codec.ValidGroup(m.To), codec.ValidTopic(m.Topic), codec.ValidKey(m.Key)); err != nil {
@@ -57,7 +57,6 @@ func (c *Client) Put(ctx context.Context, m Message, body []byte, extra wiring.P
 	return r.ID, err
 }
 
-// Job implements Store.
 func (c *Client) Job(ctx context.Context, call api.JobCall) (api.Job, error) {
 	if call.Wait && call.Action == "" {
 		return c.awaitJob(ctx, call.ID)
@@ -75,32 +74,27 @@ func (c *Client) job(ctx context.Context, req *request) (api.Job, error) {
 	return job, err
 }
 
-// Show implements Store.
 func (c *Client) Show(ctx context.Context, id string) (api.OutboxEntry, error) {
 	r, err := c.call(ctx, &request{Op: opShow, ID: id})
 	r.Entry.Content = r.body
 	return r.Entry, err
 }
 
-// Remove implements Store.
 func (c *Client) Remove(ctx context.Context, id string) (api.OutboxEntry, error) {
 	r, err := c.call(ctx, &request{Op: opRemove, ID: id})
 	return r.Entry, err
 }
 
-// Retry implements Store.
 func (c *Client) Retry(ctx context.Context, id string) (string, error) {
 	r, err := c.call(ctx, &request{Op: opRetry, ID: id})
 	return r.ID, err
 }
 
-// Counts implements Store.
 func (c *Client) Counts(ctx context.Context) ([]api.OutboxCount, error) {
 	r, err := c.call(ctx, &request{Op: opCounts})
 	return r.Counts, err
 }
 
-// List implements Store.
 func (c *Client) List(ctx context.Context, q ListQuery) (Page, error) {
 	// Ping first. A listing has no overall deadline, so an absent host would otherwise look like a hang.
 	if q.Cursor == (Cursor{}) {

@@ -103,7 +103,6 @@ func (c *Client) exchange(ctx context.Context, host string, frame []byte) (*repl
 
 func isRedirect(err error) bool { return errors.As(err, new(*redirect)) }
 
-// mayHaveRun reports whether an attempt that failed with err may have taken effect.
 func mayHaveRun(req *request, err error) bool {
 	if isRedirect(err) {
 		return false
