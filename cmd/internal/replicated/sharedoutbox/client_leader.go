@@ -57,7 +57,6 @@ type leaderFinder struct {
 	found      await.Notifier
 }
 
-// pingFunc probes a server; see Client.probe.
 type pingFunc func(ctx context.Context, host string, previous time.Duration) (*reply, error)
 
 type probeState struct {
@@ -149,7 +148,6 @@ func (f *leaderFinder) watch(ctx context.Context, r *route) (_ context.Context, 
 	}
 }
 
-// served records the generation of the outbox that has executed a call.
 func (f *leaderFinder) served(r *route, generation int64) {
 	f.mu.Lock()
 	previous := f.generation
@@ -160,7 +158,6 @@ func (f *leaderFinder) served(r *route, generation int64) {
 	}
 }
 
-// failed records that an attempt on r has failed with a transient error.
 func (f *leaderFinder) failed(r *route, err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()

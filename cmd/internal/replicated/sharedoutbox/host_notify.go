@@ -54,7 +54,6 @@ func (n *notifier) watch(client, job string) {
 	})
 }
 
-// await waits until the job has finished or the watch has expired, and then removes the watch.
 func (n *notifier) await(w watch) error {
 	ctx, cancel := context.WithTimeout(n.ctx, watchTime)
 	defer cancel()

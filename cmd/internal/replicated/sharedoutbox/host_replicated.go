@@ -28,7 +28,6 @@ type leaderTerm struct {
 	confirm func(context.Context) error
 }
 
-// Serve starts answering calls.
 func (h *ReplicatedHost) Serve(replica Replica) error {
 	h.replica = replica
 	return h.Transport.Reserve(protocol.TopicSharedOutbox, h.answer)

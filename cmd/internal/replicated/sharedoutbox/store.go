@@ -21,14 +21,12 @@ type Store interface {
 	Remove(ctx context.Context, id string) (api.OutboxEntry, error)
 	Retry(ctx context.Context, id string) (newID string, err error)
 
-	// Counts counts the messages of each receiver.
 	Counts(ctx context.Context) ([]api.OutboxCount, error)
 
 	// List returns one page of messages, without their bodies.
 	List(ctx context.Context, q ListQuery) (Page, error)
 }
 
-// Message holds the receiver, topic and options of a message that is to be stored.
 type Message struct {
 	To       string        `json:"to"`
 	Topic    string        `json:"topic"`
@@ -63,7 +61,6 @@ func (m Message) Start() time.Time {
 	return m.At
 }
 
-// ListQuery selects a page of a listing.
 type ListQuery struct {
 	Node   string `json:"node,omitempty"`  // only the messages for this node or group
 	Dead   bool   `json:"dead,omitempty"`  // only dead letters
