@@ -76,7 +76,6 @@ func (o *agentOptions) readLeaves(cfg *cluster.Config) (err error) {
 
 var sizeUnits = map[string]float64{"": 1, "B": 1, "kB": 1e3, "KB": 1e3, "MB": 1e6, "GB": 1e9, "KiB": 1 << 10, "MiB": 1 << 20, "GiB": 1 << 30}
 
-// parseSize parses a number of bytes with an optional unit. It rounds fractions up.
 func parseSize(text string) (bytes int, ok bool) {
 	digits := strings.TrimRightFunc(text, unicode.IsLetter)
 	number, err := strconv.ParseFloat(strings.TrimSpace(digits), 64)

@@ -9,7 +9,6 @@ import (
 	"github.com/parley-mesh/parley/internal/text/display"
 )
 
-// usage returns the fault for a wrong command line or setting: exit code 1.
 func usage(format string, args ...any) *api.Fault {
 	return command.Usage(format, args...)
 }

@@ -41,8 +41,7 @@ func (o *editorOptions) targetSource() command.Source {
 	return max(o.AgentFrom, o.SocketFrom, o.JoinFrom)
 }
 
-// withEditor opens the CA, synchronizes it with the cluster, and calls do. If the cluster is unreachable, do gets an
-// offline editor.
+// If the cluster is unreachable, withEditor calls do with an offline editor.
 func (o *editorOptions) withEditor(ctx context.Context, c *command.Invocation, do func(context.Context, *authority.Editor) error) error {
 	o.ca = findAuthority(c, o.ca)
 	return command.Timed(ctx, o.timeout, func(ctx context.Context) error {

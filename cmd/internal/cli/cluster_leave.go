@@ -89,7 +89,6 @@ func (o *leaveOptions) leaveWithinGrace(ctx context.Context, c *command.Invocati
 	return within(o.timeout, func(ctx context.Context) error { return finishLeave(ctx, c, a, remains) })
 }
 
-// finishLeave reports what remains in the agent's outbox, and waits until a new agent can use the socket.
 func finishLeave(ctx context.Context, c *command.Invocation, a *admin.Client, remains api.OutboxContents) error {
 	if warning := remains.Warning(); warning != "" {
 		c.Notice("%s", display.Line(warning))

@@ -76,7 +76,6 @@ func (l *progressLine) textLocked(p files.Progress) string {
 		int(100*share), formatBytes(total), l.etaLocked(p, total-done))
 }
 
-// etaLocked returns the rate and the estimated time remaining, or the reason why there is no estimate.
 func (l *progressLine) etaLocked(p files.Progress, missing int64) string {
 	if l.nodes == 1 {
 		switch {

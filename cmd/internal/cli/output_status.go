@@ -24,7 +24,6 @@ func (l *statusLine) draw(text string) {
 	l.width = len(line)
 }
 
-// clear erases the line before other output is written.
 func (l *statusLine) clear() {
 	if l.width > 0 {
 		l.draw("")

@@ -154,7 +154,6 @@ func (r *linesReport) printAdvice(accepted bool) {
 	}
 }
 
-// noteFailure records a failed line. Consecutive lines with the same error are reported together.
 func (r *linesReport) noteFailure(l lines.Result) {
 	err := l.Err
 	for _, f := range failureLines(l.Published.Failed) {
@@ -200,7 +199,6 @@ func (r *linesReport) output(err error) error {
 	return r.outputLost
 }
 
-// summary reports the overall result: as a notice if all lines succeeded, and otherwise as the returned error.
 func (r *linesReport) summary(s lines.Summary) error {
 	d := r.message
 	what := d.Kind + " to " + d.Node

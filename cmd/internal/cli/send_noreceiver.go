@@ -68,7 +68,6 @@ func adviseAbout(ctx context.Context, m admin.Cluster, d api.Delivery, accepted 
 	return missAdvice(nearby(ctx, m, miss), miss)
 }
 
-// missAdvice explains how to reach the receivers in near. It returns "" if there are none.
 func missAdvice(near api.Nearby, miss api.Miss) string {
 	var advice []string
 	if near.Listener != "" {

@@ -205,7 +205,6 @@ func (r *queryReport) printLines(prefix string, text []byte) error {
 	return r.call.Print(string(out))
 }
 
-// finish prints the summary, and returns an error unless every node has replied.
 func (r *queryReport) finish() error {
 	if r.status != nil {
 		r.status.clear()

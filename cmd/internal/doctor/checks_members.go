@@ -58,7 +58,6 @@ func (e *evidence) areSplit(a, b *node) bool {
 	return !e.local(a, a.Begun).Before(joined) && !e.local(b, b.Begun).Before(joined)
 }
 
-// splitClusters finds members that answer the examining node but do not list each other.
 func splitClusters(e *evidence) (found []Finding) {
 	var members []*node
 	for n := range e.reporters {

@@ -289,7 +289,6 @@ func closedGossipPorts(e *evidence) (found []Finding) {
 	return found
 }
 
-// missingReports finds the failed queries that no closed port explains.
 func missingReports(e *evidence) (found []Finding) {
 	for _, n := range e.nodes {
 		blocked := slices.ContainsFunc(n.inbound, func(l link) bool {

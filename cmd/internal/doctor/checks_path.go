@@ -59,7 +59,6 @@ const (
 // latency returns the link's round-trip time, ignoring a single slow probe.
 func (l link) latency() time.Duration { return min(l.RTT, l.Median) }
 
-// highLatencyLinks notes the nodes behind high-latency links, where callers may need longer timeouts.
 func highLatencyLinks(e *evidence) []Finding {
 	var longest time.Duration
 	f := Finding{Result: Note}

@@ -6,8 +6,7 @@ import (
 	"github.com/parley-mesh/parley/rekey"
 )
 
-// ineffectiveProtections lists the nodes' security warnings. Nodes often share a policy, so equal warnings become one
-// finding.
+// Nodes often share a policy, so equal warnings become one finding.
 func ineffectiveProtections(e *evidence) (found []Finding) {
 	nodes := make(map[string][]string)
 	for n := range e.reporters {

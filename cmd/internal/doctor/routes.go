@@ -11,7 +11,6 @@ import (
 // direct reports whether l.to has responded without a relay.
 func (l link) direct() bool { return l.Gossip == status.Open && l.Error == "" }
 
-// works reports whether l.to has responded, directly or through a relay.
 func (l link) works() bool { return l.direct() || l.Via != "" }
 
 // isInUse reports whether the link is known to carry traffic, even if its check failed. The evidence is an answered

@@ -17,8 +17,6 @@ const fileSeeds = "seeds"
 // enoughSeeds limits the automatically chosen seeds, to keep an invitation short.
 const enoughSeeds = 3
 
-// chooseSeeds returns the given seeds. If there are none, it uses the saved seeds, the addresses that the command
-// reached, and the live members.
 func (ed *Editor) chooseSeeds(given, reached []string) ([]string, error) {
 	if len(given) > 0 {
 		return given, nil

@@ -98,7 +98,6 @@ func (p *Program) candidates(ctx context.Context, c *Invocation, before []string
 	return nil
 }
 
-// readUnfinished parses an incomplete command line into c, skipping invalid flag values.
 func (c *Invocation) readUnfinished(args []string, known map[string]*flag) {
 	words, flags, _ := scan(args, known)
 	c.Args = words[min(len(c.Command.words()), len(words)):]

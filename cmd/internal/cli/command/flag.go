@@ -73,7 +73,6 @@ type Flag[T any] struct {
 	field *T
 }
 
-// Alias adds other spellings, usually one letter.
 func (f Flag[T]) Alias(names ...string) Flag[T] {
 	f.d.aliases = append(f.d.aliases, names...)
 	return f

@@ -38,7 +38,6 @@ func (f *flag) placeholder() string {
 	return cmp.Or(word, "VALUE")
 }
 
-// synopsis returns the flag's names and placeholder, such as "--topic, -t TOPIC".
 func (f *flag) synopsis() string {
 	var forms []string
 	for _, name := range f.names() {

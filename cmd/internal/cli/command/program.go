@@ -27,7 +27,6 @@ type Program struct {
 	// without a command.
 	Daemon string
 
-	// Tables are the arrays of tables that the configuration file may have.
 	Tables []Table
 
 	// ForeignCommands maps other programs' commands to the closest equivalent in this one.

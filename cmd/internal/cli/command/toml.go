@@ -69,7 +69,6 @@ func (s schema) decode(text string) (document, error) {
 	return doc, nil
 }
 
-// takeTables moves the array of tables called name from top to doc.
 func (doc document) takeTables(top map[string]any, name string) error {
 	for _, typed := range slices.Sorted(maps.Keys(top)) {
 		key := canonicalKey(typed)

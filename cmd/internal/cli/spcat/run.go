@@ -60,7 +60,6 @@ func (s *socketRun) attach(a address, node sp.Node) (bound string, err error) {
 	return a.attach(s.sock, node)
 }
 
-// formsMesh reports whether the command both listens on and dials name, and its role supports such a mesh.
 func (s *socketRun) formsMesh(name string) bool {
 	if s.joinMesh == nil || name == "" {
 		return false

@@ -15,7 +15,6 @@ import (
 	"github.com/parley-mesh/parley/internal/storage/memkv"
 )
 
-// createOrJoin initializes a server that has no replica, by creating the outbox or joining an existing one.
 func (s *Server) createOrJoin() (err error) {
 	if !s.isListed() {
 		return s.retire()
