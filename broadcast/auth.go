@@ -115,6 +115,7 @@ func (b *Broadcaster) verifyGossip(l *signedEnvelope) error {
 	return err
 }
 
+// mayBeForgotten reports whether a best-effort message is too old to determine whether it is a duplicate.
 func (b *Broadcaster) mayBeForgotten(env *codec.Envelope) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()

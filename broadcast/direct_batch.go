@@ -97,6 +97,7 @@ func appendSized(b, field []byte) []byte {
 	return append(binary.AppendUvarint(b, uint64(len(field))), field...)
 }
 
+// checksumOf returns 0 only for an empty seal, because a base of 0 means that a batch refers to no earlier seal.
 func checksumOf(seal []byte) uint32 {
 	if len(seal) == 0 {
 		return 0

@@ -100,6 +100,7 @@ func LoadKeyring(path string) (*Keyring, error) {
 
 const sinceFormat = "2006-01-02T15:04:05.000Z"
 
+// sinceMark starts the key file comment that records when the primary key came into use.
 const sinceMark = "# in use since "
 
 func parseKeyring(text string) (*Keyring, error) {

@@ -31,6 +31,7 @@ func (e *foreignError) Error() string {
 	return fmt.Sprintf("the node at that address, %s, belongs to another cluster; to merge the two clusters, join %v explicitly", e.name, e.addr)
 }
 
+// rejoinAt is like joinAt for a saved address, which may now belong to a different cluster.
 func (j *joiner) rejoinAt(ctx context.Context, addr netip.AddrPort) error {
 	return j.joinTarget(ctx, redial.Target{Addr: addr})
 }

@@ -178,6 +178,7 @@ func (p *policy) isOpen() bool {
 	return len(p.rules) == 0 && len(p.offers)+len(p.groups)+len(p.homes) > 0
 }
 
+// isEmpty reports whether the policy has no rule at all, and therefore rejects every message.
 func (p *policy) isEmpty() bool { return len(p.rules) == 0 && !p.isOpen() }
 
 // MayOffer reports whether p may offer name as an SP service, a listener or a port. If the policy has offer

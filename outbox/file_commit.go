@@ -82,6 +82,7 @@ func (c *change) then(f func()) { c.after = append(c.after, f) }
 
 func (c *change) count(field *uint64, n uint64) { c.then(func() { c.o.count(field, n) }) }
 
+// log writes a log message after the commit, with no lock held.
 func (c *change) log(to func(string, ...any), msg string, args ...any) {
 	c.logs = append(c.logs, func() { to(msg, args...) })
 }

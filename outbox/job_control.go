@@ -140,7 +140,8 @@ func (c *change) retryQueued(seqID ID) {
 	})
 }
 
-// If requeueDeadLetter returns an error, nothing has changed.
+// requeueDeadLetter implements Retry for a dead letter. If uniqueID is set, any new ID is unique across nodes. After an
+// error, nothing has changed.
 func (c *change) requeueDeadLetter(m *located, uniqueID bool) (ID, error) {
 	o := c.o
 	r, err := m.decode()

@@ -33,6 +33,7 @@ type jobResult struct {
 
 func (e *jobResult) retriedAs() uint64 { return e.detail }
 
+// firstUnused returns the start of the range that a result with fateUnused represents.
 func (e *jobResult) firstUnused() uint64 { return e.detail }
 
 func (e *jobResult) dropReason() Reason { return Reason(e.detail) }

@@ -53,6 +53,8 @@ type unanswered struct {
 	crashes  uint32 // number of instances that left messages up to lostUpTo unacknowledged
 }
 
+// setInstance records the instance that will receive the next batch. acked is the last message that the receiver has
+// acknowledged.
 func (u *unanswered) setInstance(instance, acked uint64) {
 	if instance == u.instance {
 		return

@@ -77,6 +77,7 @@ type keyEntry struct {
 
 func (e keyEntry) timeKey() []byte { return append(store.SeqKey(uint64(e.until)), e.key...) }
 
+// keyOfTimeKey extracts the key from the result of keyEntry.timeKey. It tolerates damaged input.
 func keyOfTimeKey(timeKey []byte) []byte { return timeKey[min(len(timeKey), 8):] }
 
 func entryKey(node, key string) []byte { return []byte(node + "\x00" + key) }
@@ -168,6 +169,7 @@ func (c *change) lookupKey(node, scope, key string, sum fingerprint) (seq uint64
 	return 0, reused
 }
 
+// findDuplicate returns the number of the message that an earlier Put with any of these keys has stored, or 0.
 func (c *change) findDuplicate(node string, keys putKeys) (seq uint64, err error) {
 	seq, err = c.findDuplicateRequest(keys.request)
 	if seq > 0 || err != nil || keys.key == "" {

@@ -146,6 +146,7 @@ func (x *publisher) placeLocked(j *groupJob) {
 
 func (x *publisher) awaitSubscriberLocked(j *groupJob) {
 	if j.done != nil || j.notice || x.isOverdueLocked(j) {
+		// Fail immediately if Publish is waiting, the job carries only a drop count, or Config.GroupWait has passed.
 		x.abandonLocked(j, ErrNoSubscribers)
 		return
 	}

@@ -302,6 +302,7 @@ func (x *publisher) fetchCallLocked(p *peer) (c codec.TopicCall, lease time.Dura
 	return c, lease
 }
 
+// requestInterest returns an empty interest if the peer does not run pub/sub.
 func (x *publisher) requestInterest(p *peer, c codec.TopicCall) (codec.TopicInterest, error) {
 	reply, err := x.call(p.ctx, p.instance, c)
 	if errors.Is(err, unicast.ErrNoListener) {

@@ -55,6 +55,7 @@ func (x *subscriber) newResultLocked(from instance, f *feed, op codec.TopicOp, a
 		r.queue = &f.results
 		r.queue.expect()
 	} else {
+		// An older release requests each result in a separate call.
 		r.done = make(chan struct{})
 		x.keepCollectableLocked(ackID{from, ack}, r)
 	}

@@ -62,6 +62,7 @@ func (x *publisher) outcomeAtLocked(p *peer, b *batch, h *codec.TopicHead, isKep
 		case ack == 0:
 			return p.name, nil
 		case a == nil:
+			// The peer runs an older release, which does not batch results.
 			return x.collectOne(ctx, p, ack)
 		}
 		return a.await(ctx, p.name, topic)

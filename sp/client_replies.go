@@ -175,6 +175,7 @@ func (r *RequestConn) readBatch() error {
 	return err
 }
 
+// parkReader releases the read token and returns true, unless the background reader must keep reading.
 func (r *RequestConn) parkReader() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()

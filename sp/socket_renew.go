@@ -87,6 +87,8 @@ func (p *peerInfo) id() (id []byte) {
 	return id
 }
 
+// offerSuccession adds the succession protocol to set.TLS, unless the application has configured its own ALPN
+// protocols.
 func (set *settings) offerSuccession() {
 	if len(set.TLS.NextProtos) == 0 {
 		set.TLS = set.TLS.Clone()

@@ -271,6 +271,7 @@ func (c *Call) leaveCarrier() {
 	c.carrier = nil
 }
 
+// callListener adapts a Call to receive callbacks from the group queue, the slot queue and the connection.
 type callListener Call
 
 func (l *callListener) Ready()  { l.m.asyncCalls.wake((*Call)(l)) }

@@ -290,6 +290,7 @@ func (l *lane) handOver(ctx context.Context, next *lane) {
 			l.closeFor(next)
 		}
 		if l.state.Load()&(laneClosed|laneBusy) == laneClosed || l.hasEnded() {
+			// No push from l is being handled, and none can start.
 			break
 		}
 		select {

@@ -275,6 +275,7 @@ func (m *Messenger) receive(ctx context.Context, env *codec.Envelope, in *sp.Inb
 		m.onCancel(env)
 		return codec.StatusOK, "", nil
 	case env.Kind == codec.KindSend || env.Kind == codec.KindRequest || isJob(env):
+		// Senders retry these messages, so they must be deduplicated.
 		return m.handleOnce(ctx, env, in)
 	case env.Kind == codec.KindPush && !m.seen.First(env.From, env.ID):
 		m.counters.kinds[env.Kind].duplicates.Add(1)

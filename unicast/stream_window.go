@@ -104,6 +104,7 @@ func (s *Stream) fitWindowsLocked(c carrier) uint8 {
 		s.progress.Notify()
 	}
 	if c.Protocol() < protocol.LevelLinks || peerWindow >= 1<<exponent {
+		// The peer's release cannot grow its window, or the window is already large enough.
 		return 0
 	}
 	return uint8(exponent)

@@ -17,7 +17,7 @@ const (
 // KeyedQueue runs tasks with the same key in order, and tasks with different keys concurrently. Each key has its own
 // FIFO queue, called a lane. All methods are safe for concurrent use.
 type KeyedQueue[K comparable] struct {
-	limit int
+	limit int // maximum bytes waiting in one lane
 
 	mu       sync.Mutex
 	memory   budget.Account // used by all lanes together

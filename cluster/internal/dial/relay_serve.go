@@ -162,6 +162,7 @@ func (d *Dialer) admitRelay(request wire.ConnectRequest) (*roster.Record, error)
 		// The target is unknown here, or is an earlier instance of this node.
 		return nil, underlay.ErrNoRoute
 	case isForMember(request) && (!mayRelay(to) || !mayRelay(self)), !isForMember(request) && !to.Leaf:
+		// A member relays only to a live member, and a home only to a leaf.
 		return nil, underlay.ErrNoRoute
 	}
 	return to, d.Cluster.CheckRelay(request, to)

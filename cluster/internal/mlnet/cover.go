@@ -60,6 +60,7 @@ func isCover(conn net.Conn) bool {
 	return ok && c.ConnectionState().NegotiatedProtocol == protocolCover
 }
 
+// uncovered records the addresses of older releases that do not support cover handshakes.
 type uncovered struct {
 	mu    sync.Mutex
 	since map[netip.AddrPort]time.Time

@@ -98,6 +98,7 @@ func (d *distances) noteReceived(packet []byte, from netip.AddrPort) *probe {
 	defer d.mu.Unlock()
 	slot := &d.probes[number%uint32(len(d.probes))]
 	p := *slot
+	// Ignore an ack that is a duplicate, is for a forgotten probe, or was forwarded by another member.
 	if p == nil || p.number != number || p.to != from {
 		return nil
 	}

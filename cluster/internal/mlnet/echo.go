@@ -36,6 +36,7 @@ func (e *echoes) note(packet []byte, now time.Time) {
 	}
 }
 
+// strip removes the gossip that this node has already sent from an inbound packet. It returns nil if nothing is left.
 func (e *echoes) strip(packet []byte, now time.Time) []byte {
 	return wire.Without(packet, func(m []byte) bool {
 		slot, sum := e.slot(m, now)

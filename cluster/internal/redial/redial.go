@@ -174,7 +174,8 @@ func (s *Set) Next(c Cluster) (round Round) {
 	return round
 }
 
-// byPriorityLocked requires s.mu.
+// byPriorityLocked returns the entries, least recently dialed first. Among those never dialed, the one that went
+// missing last comes first. s.mu is held.
 func (s *Set) byPriorityLocked() []*entry {
 	entries := make([]*entry, 0, len(s.entries))
 	for _, e := range s.entries {

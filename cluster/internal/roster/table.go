@@ -118,6 +118,7 @@ func (t *Table) MemberlistHolds(key string) bool {
 
 func (t *Table) Gossiping() int { return t.Live - t.Leaves }
 
+// Used returns the number of instances that count against the member limit.
 func (t *Table) Used() int { return max(t.Gossiping(), len(t.InMemberlist)+1) }
 
 // MayHold reports whether the member limit allows memberlist to accept the instance.

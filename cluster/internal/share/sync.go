@@ -73,6 +73,7 @@ func (sh *Shared) whyUnsynced() error {
 	return nil
 }
 
+// CaughtUp reports whether Synced would succeed and this node has merged a peer's copy.
 func (sh *Shared) CaughtUp() bool {
 	sh.mu.Lock()
 	met := sh.met

@@ -56,6 +56,7 @@ func (sh *Shared) Recheck() {
 	sh.lastAudit = time.Time{}
 }
 
+// run calls Traits.Run. When the state is closed, it waits for all calls into the state and then cancels Run's context.
 func (sh *Shared) run() {
 	defer close(sh.ended)
 	ctx, cancel := context.WithCancel(context.Background())

@@ -84,6 +84,7 @@ type Part struct {
 	Bytes []byte
 }
 
+// Head returns the encoding of everything before Bytes.
 func (p Part) Head() []byte { return appendFlag(appendShort(nil, p.State), p.More) }
 
 // ParsePart decodes the body of a FramePart. The result aliases it.

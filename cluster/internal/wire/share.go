@@ -72,6 +72,7 @@ func AppendChange(list, change []byte) []byte {
 	return append(binary.BigEndian.AppendUint32(list, uint32(len(change))), change...)
 }
 
+// Head returns the encoding of everything before List.
 func (c Changes) Head() []byte {
 	b := appendShort(nil, c.State)
 	b = binary.BigEndian.AppendUint64(b, c.Origin)

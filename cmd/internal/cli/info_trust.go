@@ -19,6 +19,7 @@ func certificateLeft(from, until time.Time, t *status.Trust) (text, colour strin
 	return text, colour
 }
 
+// trustRows leaves its texts unescaped, because printTable escapes them.
 func trustRows(t *status.Trust) (rows [][]cell) {
 	if t == nil {
 		return nil

@@ -41,6 +41,7 @@ func (s *State) issuerOf(p *NodeCert) (issuer ID, key Key) {
 	return issuer, key
 }
 
+// expiryOf returns when p expires: at p.Until, or one lifetime after its issuer retired if that is earlier.
 func (s *State) expiryOf(p *NodeCert, issuer ID) time.Time {
 	left := s.retiredAt(issuer)
 	if last := left.Time().Add(s.charter.Lifetime); left != 0 && last.Before(p.Until()) {

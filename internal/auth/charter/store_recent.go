@@ -42,6 +42,7 @@ func (r *recentCerts) hasSettled() bool {
 	return len(r.certs) > 0 && time.Since(r.added) >= settleTime
 }
 
+// readRecent treats a missing or damaged file as empty.
 func readRecent(path string) [][]byte {
 	text, _ := fsutil.ReadRegular(path+recentSuffix, 2*maxRecent*maxNodeCert)
 	b, _ := ParseBundle(text)

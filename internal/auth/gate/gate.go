@@ -137,6 +137,7 @@ func (g *Gate) Stop() {
 	}
 }
 
+// Between returns the gate for a connection: g, or nil if the node is connected to itself.
 func (g *Gate) Between(own, peer *x509.Certificate) *Gate {
 	if own.Equal(peer) {
 		return nil

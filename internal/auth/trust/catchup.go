@@ -48,6 +48,7 @@ func (q *catchUps) noteVisit(name string) {
 	q.change(func() { q.visit = visit{name, time.Now().Round(0)} })
 }
 
+// catchUp asks other members for revocations that this node may have missed. The gate opens when it finishes.
 type catchUp struct {
 	mark     gate.Mark
 	started  time.Time

@@ -64,6 +64,7 @@ func Enroll(ctx context.Context, network Network, dir, name string, i charter.In
 	return enroll(ctx, network, dir, name, i, moreSeeds, false)
 }
 
+// enroll implements Enroll. If wereBusy is set, it asks the seeds in random order and with longer delays.
 func enroll(ctx context.Context, network Network, dir, name string, i charter.Invitation, moreSeeds []string, wereBusy bool) error {
 	key, err := pendingKey(dir, i.Grant())
 	if err != nil {

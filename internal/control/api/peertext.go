@@ -13,6 +13,7 @@ import (
 // This file recovers structured fields from the message text of other processes during JSON decoding. Package wiretext
 // defines the phrases.
 
+// UnmarshalJSON also fills in the fields that an older agent sends only as text.
 func (f *Fault) UnmarshalJSON(data []byte) error {
 	err := json.Unmarshal(data, (*faultFields)(f))
 	f.parseText()

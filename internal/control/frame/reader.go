@@ -25,6 +25,7 @@ const SmallFrame = 32 << 10
 // which must exceed has. It may block, and any error stops the Reader.
 type Gate func(has, most int) (allowed int, err error)
 
+// LineNeeds returns the "most" argument of a Gate for a line of at least n bytes.
 func LineNeeds(n int) int {
 	if n > SmallFrame {
 		return MaxLine + 1

@@ -185,7 +185,7 @@ func (s *scanner) text() (text string, ok bool) {
 }
 
 func (s *scanner) number() (n uint64, ok bool) {
-	const maxDigits = 15
+	const maxDigits = 15 // keeps the number below 2^53
 	digits := 0
 	for ; digits < len(s.rest) && s.rest[digits]-'0' < 10; digits++ {
 		n = n*10 + uint64(s.rest[digits]-'0')

@@ -30,6 +30,7 @@ func (e *estimate) addTimeout(took time.Duration, now time.Time) {
 	e.measuredAt = now
 }
 
+// plus returns the mean with a small margin, plus n deviations. n is a count, despite its type.
 func (e *estimate) plus(n time.Duration) time.Duration { return max(e.mean+e.mean/16+n*e.deviation, 0) }
 
 // estimates holds an estimate for each recent topic, so that a slow topic does not cause a fast one's calls to be

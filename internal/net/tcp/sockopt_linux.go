@@ -48,6 +48,7 @@ type tcpInfo struct {
 	_, _, _, minRTT/* in microseconds */ uint32
 }
 
+// kernelInfo returns a connection's TCP_INFO and the number of valid bytes in it.
 func kernelInfo(conn net.Conn) (info tcpInfo, size uintptr) {
 	c := socketOf(conn)
 	if c == nil {

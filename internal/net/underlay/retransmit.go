@@ -1,5 +1,6 @@
 package underlay
 
+// RetransmittingConn is a stream of a Network that can count TCP's unanswered retransmissions.
 type RetransmittingConn interface {
 	Retransmissions() int
 }

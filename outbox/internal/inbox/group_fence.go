@@ -40,6 +40,7 @@ type instanceKey struct {
 // fences is global because jobs are addressed to a node instance, which can outlive both its Inbox and its mailbox.
 var fences lru.SyncMap[instanceKey, *fence]
 
+// fenceOf returns the fence of a node instance, and reports whether an earlier Inbox has used it.
 func fenceOf(node string, instance uint64) (f *fence, reopened bool) {
 	key := instanceKey{node, instance}
 	if f, reopened = fences.Get(key, keptInstances); !reopened {

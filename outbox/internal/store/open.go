@@ -53,6 +53,7 @@ func Open(dir, name string, sync bool, wrap Wrap) (*Store, error) {
 	return s, nil
 }
 
+// openFile verifies the structure of a file before opening it, because bbolt does not.
 func openFile(path string, sync bool) (*bbolt.DB, error) {
 	if err := verifyFile(path); err != nil {
 		return nil, err

@@ -11,7 +11,8 @@ var MetaBucket = []byte("meta")
 
 var keyNode = []byte("node")
 
-// CheckOwner stores name as the file's owner if the owner record is missing or damaged.
+// CheckOwner returns ErrOtherNode unless the file belongs to the node called name. If the owner record is missing or
+// damaged, it stores name as the owner. It reports a damaged record by calling damaged.
 func CheckOwner(meta *bbolt.Bucket, name string, damaged func(error)) error {
 	owner := meta.Get(keyNode)
 	b, err := VerifyChecksum("name of the node", "node", owner, 1)

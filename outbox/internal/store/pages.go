@@ -76,6 +76,7 @@ func (p *pages) walkFile(file *os.File) error {
 	return p.page(nil, p.root, nil, nil, 0)
 }
 
+// readAt treats a file that ends too early as damaged. Any other error is a system error, which does not imply damage.
 func (p *pages) readAt(b []byte, offset int64) error {
 	_, err := p.file.ReadAt(b, offset)
 	if err == io.EOF {

@@ -172,6 +172,7 @@ func (s *Store) WhileIdle(fn func()) {
 	fn()
 }
 
+// SetCommit replaces (*bbolt.Tx).Commit, so that a test can make commits fail.
 func (s *Store) SetCommit(commit func(*bbolt.Tx) error) {
 	s.WhileIdle(func() { s.commit = commit })
 }

@@ -90,6 +90,7 @@ func (s *Slots) defersLocked(w *waiter) bool {
 		case id.From != w.from || h.stage != awaited || h.firstMissing() >= w.rank:
 			// No job of this ticket has to start before w.
 		case left <= 0:
+			// The earlier jobs did not arrive in time.
 			h.stage = overtaken
 		default:
 			passed += int(min(uint64(h.slots), w.rank-h.firstMissing()))

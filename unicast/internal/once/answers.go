@@ -75,6 +75,7 @@ func (r *answers) add(seq uint64, a *Answer, lent bool) {
 	if b == nil || kept != nil || b.body != nil || size > cap(b.records)-len(b.records) {
 		b = r.extend(log, limit, size, kept)
 		if b == nil {
+			// The answer cannot be cached, so a duplicate will get StatusForgotten.
 			return
 		}
 	}

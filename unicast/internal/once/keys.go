@@ -93,6 +93,7 @@ func (x *Keys) Finish(one *Keyed, a Answer) {
 	delete(x.running, one.senderKey)
 	switch a.Status {
 	case codec.StatusNoHandler, codec.StatusBusy, codec.StatusClosing:
+		// The message was rejected, so a retry may use its key.
 		delete(x.byBound, one.bound)
 	default:
 		one.bytes += len(a.Text) + cap(a.Body)

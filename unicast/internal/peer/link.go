@@ -253,6 +253,7 @@ func (l *Link) finish() {
 	if l.out != nil {
 		p.closed.addPushed(l)
 	}
+	// An evicted link has already been deducted from the connection count.
 	if !l.evicted {
 		p.used--
 	}

@@ -69,7 +69,8 @@ func (h *Hub) reaches(group string, entered []string) bool {
 	return h.isNodeWide(group) || slices.Contains(entered, group)
 }
 
-// isNodeWide reports whether messages to group are delivered as if they were addressed to the node.
+// isNodeWide reports whether messages to group are delivered as if they were addressed to the node. That is true for
+// tags and for the agent's own groups.
 func (h *Hub) isNodeWide(group string) bool {
 	return group == "" || strings.Contains(group, "=") || slices.Contains(h.groups, group)
 }

@@ -192,6 +192,7 @@ func (h *Hub) endLocked(l *listener, err error) {
 	l.signal()
 }
 
+// failGivenLocked fails the messages already sent to l, except for jobs that its client may resume after reconnecting.
 func (h *Hub) failGivenLocked(l *listener, err error) {
 	r := result{err: err, attempted: true}
 	if err == errListenerGone && l.hasCrashed {

@@ -25,7 +25,7 @@ type Hub struct {
 	node   string
 	mode   Print
 	print  func(context.Context, api.Message) error
-	proven bool
+	proven bool // certificates prove the names of senders
 	member Membership
 	pubsub *pubsub.Topics
 	groups []string

@@ -23,6 +23,7 @@ import (
 // is at most a second.
 const reconnectWindow = 2 * time.Second
 
+// maxOrphans bounds Hub.orphans. Beyond it, an arbitrary entry is dropped.
 const maxOrphans = 4096
 
 type resumption struct {

@@ -131,6 +131,8 @@ func (c *apiCall) extendWriteDeadline() {
 	}
 }
 
+// hurryReader sets a short write deadline for a local client. It is used while unread responses exceed their memory
+// budget.
 func (c *apiCall) hurryReader() {
 	_ = http.NewResponseController(c.w).SetWriteDeadline(time.Now().Add(c.limits.unreadTime))
 }

@@ -20,7 +20,8 @@ const (
 	quickRate = 256 << 10   // minimum rate of a fast frame, in bytes per second
 )
 
-// quartersFor returns how many quarters of Memory.arriving a frame may fill.
+// quartersFor returns how many quarters of Memory.arriving a frame may fill. The arguments are the bytes received so
+// far and the time that they took.
 func quartersFor(has int, took time.Duration) int {
 	switch {
 	case took > slowTime:

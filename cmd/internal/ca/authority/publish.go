@@ -20,7 +20,7 @@ import (
 const (
 	stateAlive  = string(cluster.Alive)
 	stateFailed = string(cluster.Failed)
-	stateAway   = "away"
+	stateAway   = "away" // an admitted node that is not alive
 )
 
 // Outcome reports how far a charter has been distributed. An unpublished change stays pending in the CA directory.

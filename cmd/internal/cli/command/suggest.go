@@ -88,4 +88,5 @@ func (s schema) similarKey(key string) string {
 	return ""
 }
 
+// soundsDangerous matches the names and descriptions that [Program.Check] requires to be marked Dangerous.
 var soundsDangerous = regexp.MustCompile(`^(force|yes|insecure|unsafe|forget|remove|delete|drop|discard|purge|reset|replace|overwrite|revoke|dismiss|cancel|leave)\b`)

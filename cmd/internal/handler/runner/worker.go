@@ -51,6 +51,8 @@ type worker struct {
 
 var errExited = errors.New("the worker exited (exit status 0)")
 
+// startWorker starts the process. If probe is true, the worker is ready once it reads its input; otherwise it is ready
+// immediately.
 func startWorker(c Command, env []string, probe bool, log, warn func(string)) (*worker, error) {
 	in, err := newInput(probe)
 	if err != nil {
