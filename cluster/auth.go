@@ -73,7 +73,8 @@ func (n *Node) ReloadIdentity() error {
 	}
 	_, err := n.identity.Reload()
 	n.revocations.restore()
-	n.verifier.checkCertificates() // Reload may find no change if another caller has just reloaded the files
+	// Check even if Reload found no change, because a concurrent reload may not have been enforced yet.
+	n.verifier.checkCertificates()
 	return err
 }
 

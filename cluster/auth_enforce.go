@@ -149,7 +149,8 @@ func (v *verifier) checkCertificates() {
 				n.storeLocked(now.With(roster.Failed))
 				n.liveness.startLocked(now) // the certificate is valid again, so probe whether the node is still running
 				if n.presence.isReportedAliveLocked(now.Key) {
-					// A home still reports the node as alive and will not repeat that report, so apply it again.
+					// A home still reports the node as alive and will not say so again, so reapply the home's last
+					// report.
 					n.presence.applyReportLocked(n.table.Get(now.Key))
 				}
 			}
@@ -173,7 +174,8 @@ type closer interface{ Close() }
 // policy change, until release is called. Node.mu is not held.
 func (v *verifier) guard(conn closer, check func() error) (release func()) {
 	v.guards.Store(conn, check)
-	if check() != nil { // the identity may have changed since the caller checked conn
+	// Check immediately, because the identity may have changed since the caller checked conn.
+	if check() != nil {
 		conn.Close()
 	}
 	return func() { v.guards.Delete(conn) }

@@ -249,7 +249,8 @@ type keyFallback struct {
 	log  *slog.Logger
 }
 
-// originMark starts the comment in the fallback copy that holds the ID of the original file's primary key.
+// originMark starts the comment that links the fallback copy to the original key file. The ID of that file's primary
+// key follows.
 const originMark = "# in place of "
 
 // useFallback enables fallback storage in dataDir, and loads the keys stored there if they are newer.
@@ -308,7 +309,7 @@ func (k *Keyring) storeLocked(s *keyState) error {
 	case err == nil:
 		_ = os.Remove(k.fallback.path) // usually no fallback copy exists
 	default:
-		// The key file may be read-only, or its disk full.
+		// The key file could not be written, perhaps because it is read-only, so write the fallback copy.
 		err = fsutil.WriteFile(k.fallback.path, 0o600, append([]byte(originMark+k.origin+"\n"), text...))
 	}
 	k.noteStoredLocked(err)

@@ -116,7 +116,8 @@ func (n *Node) charterSharers() []*roster.Record {
 	n.mu.RLock()
 	defer n.mu.RUnlock()
 	if n.selfLocked().Leaf && len(n.presence.conns) == 0 && !slices.Contains(issuers, n.name) {
-		// A revocation may have reached only some of a site's leaves before they lost their homes.
+		// Replicate with the other leaves, because a revocation may have reached only some of them before they lost
+		// their homes.
 		return slices.DeleteFunc(slices.Collect(n.table.Listed()), func(r *roster.Record) bool { return !r.Leaf || !r.Alive() })
 	}
 	hasOldHome := slices.ContainsFunc(n.presence.conns, func(hc *homeConn) bool { return hc.level < wire.LevelFleet })

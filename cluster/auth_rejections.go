@@ -29,12 +29,14 @@ const (
 // Rejection describes a peer that failed authentication. Addr and Name are claimed by the peer and are not
 // verified.
 type Rejection struct {
-	Addr        string         // the gossip address, or only the host if the port is unknown
-	Name        string         // name in the peer's certificate, if it presented one
-	Cause       RejectionCause // the kind of failure
-	Reason      string         // for CauseCertificate, such as "it is revoked"; for CauseNoKey, set if the peer used the PROXY protocol
-	First, Last time.Time      // times of the first and last failure
-	Ended       bool           // the peer has since presented a valid certificate, or this node's identity has changed
+	Addr  string         // the gossip address, or only the host if the port is unknown
+	Name  string         // name in the peer's certificate, if it presented one
+	Cause RejectionCause // the kind of failure
+	// Reason gives details for CauseCertificate, such as "it is revoked". For CauseNoKey, it is set only if the peer
+	// used the PROXY protocol.
+	Reason      string
+	First, Last time.Time // times of the first and last failure
+	Ended       bool      // the peer has since presented a valid certificate, or this node's identity has changed
 }
 
 const maxRejections = 32
@@ -165,8 +167,8 @@ func (v *verifier) noteProven(peer net.Addr, cert *x509.Certificate) {
 		return
 	}
 	if r := v.lastRefusal.Load(); r != nil && time.Since(r.Time) > refusalRepeats && v.node.isLeaf() {
-		// Clear the old refusal here. If this leaf now rejects its home's certificate, no outgoing connection will
-		// succeed and clear it.
+		// A successful outgoing connection normally clears the refusal. A leaf that rejects its home's certificate
+		// never makes one, so clear the stale refusal here too.
 		v.lastRefusal.CompareAndSwap(r, nil)
 	}
 	source := sourceOf(peer)
@@ -250,7 +252,7 @@ func (v *verifier) refusal() Refusal {
 func (a nodeAPI) MajorityRefusal() Refusal {
 	n := a.n
 	n.verifier.mu.Lock()
-	refusals := n.verifier.refusals // noteRefusal replaces the map instead of changing it
+	refusals := n.verifier.refusals // safe to read after unlocking, because noteRefusal never modifies a stored map
 	n.verifier.mu.Unlock()
 	if refusals == nil || n.isLeaf() {
 		return Refusal{}

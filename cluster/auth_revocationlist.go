@@ -82,7 +82,8 @@ func (v *revocations) store() (written bool, unusable error) {
 	for i, path := range paths {
 		signed, _ := fsutil.ReadRegular(path, identity.MaxPublished) // an unreadable file counts as empty
 		stored = slices.Concat(stored, signed, []byte("\n"))
-		if i == 0 && !bytes.Equal(signed, v.Snapshot()) { // an operator may just have copied a newer list into the identity directory
+		// Apply the file before overwriting it, because an operator may just have copied a newer list there.
+		if i == 0 && !bytes.Equal(signed, v.Snapshot()) {
 			_, unusable = n.identity.AcceptPublished(signed)
 		}
 	}
