@@ -136,8 +136,8 @@ func (a *Agent) tags() map[string]string {
 func (a *Agent) Events(ctx context.Context) iter.Seq2[api.Event, error] {
 	both, cancel := context.WithCancel(ctx)
 	stop := context.AfterFunc(a.ctx, cancel)
-	// Track the leaves before subscribing to events, or each fetched leaf would appear to join. If trackAll fails, the
-	// event stream closes too.
+	// Fetch the leaves before subscribing to events, or each of them would appear to join. The error can be ignored:
+	// whatever makes trackAll fail also closes the event stream.
 	release, _ := a.trackAll(both)
 	context.AfterFunc(both, release)
 	events := a.Cluster.Events(both)
@@ -165,12 +165,14 @@ func (a *Agent) Self() (name, instance string) {
 	return a.Cluster.Name(), strconv.FormatUint(a.Cluster.Instance(), 16)
 }
 
-// SharedOutbox includes the cluster's name in its result, because node names repeat across clusters.
+// SharedOutbox returns an identifier for the shared outbox, or "" if there is none. The identifier includes the
+// cluster's name, because node names repeat across clusters.
 func (a *Agent) SharedOutbox() string {
 	if a.cfg.OutboxAt == "" {
 		return ""
 	}
-	if len(replication.Servers(a.cfg.OutboxAt)) > 1 { // a cluster has one replicated outbox, whose servers can change
+	// Omit the names of replicated servers, because they can change and a cluster has only one replicated outbox.
+	if len(replication.Servers(a.cfg.OutboxAt)) > 1 {
 		return a.cfg.Cluster.Cluster + "/(replicated)"
 	}
 	return a.cfg.Cluster.Cluster + "/" + a.cfg.OutboxAt

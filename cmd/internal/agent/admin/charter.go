@@ -34,7 +34,7 @@ func (c CharterCall) Challenge() []byte {
 	return fmt.Appendf(nil, "parley publisher 1\n%x", sha256.Sum256([]byte(c.Nonce)))
 }
 
-// CharterAnswer contains no secrets.
+// CharterAnswer is a node's reply to a CharterCall. It contains no secrets.
 type CharterAnswer struct {
 	trust.Survey
 	Proof   []byte `json:"proof,omitempty"`   // the signature of the challenge

@@ -45,7 +45,7 @@ type Directory struct {
 
 	mu      sync.Mutex
 	offers  map[string]*offering
-	overdue map[string][]string // by service
+	overdue map[string][]string // the nodes that Overdue reports, by service
 	outage  bool                // an outage has been reported, and the recovery has not
 }
 
@@ -54,7 +54,7 @@ type offering struct {
 	done   chan struct{}
 }
 
-// OpenDirectory returns the Directory of the agent behind c, or a *Fault. c must outlive it.
+// OpenDirectory returns the Directory of the agent behind c, or a *Fault. c must outlive the Directory.
 //
 // report is called with a message for the user when the agent becomes unreachable, is reachable again, or rejects a
 // service that it previously accepted. It must not block.

@@ -102,7 +102,8 @@ func (d *Directory) followFeed(g *gate.Gate, connected func()) {
 			d.reloadIdentity()
 			d.applyFeed(feed)
 		}
-		g.Open(mark) // even after an error, because sockets must keep working without the agent
+		// Resume traffic even after an error, because sockets must keep working without the agent.
+		g.Open(mark)
 		if lacksFeed(err) {
 			await.Sleep(ctx, identityReloadInterval) // retry later, in case the agent is upgraded
 		}

@@ -68,8 +68,8 @@ func (d *Directory) dialService(ctx context.Context, q url.Values, protocol stri
 	return conn, nil
 }
 
-// closedPollInterval is how often closeWhenLost checks whether its connection has been closed. The connection is not
-// wrapped, so Close cannot be intercepted.
+// closedPollInterval is how often closeWhenLost checks whether its connection has been closed. It has to poll because
+// the caller gets the connection unwrapped, so Close cannot be intercepted.
 const closedPollInterval = 2 * time.Second
 
 // closeWhenLost closes conn if the agent signals on control that the route is lost. It also returns when conn,

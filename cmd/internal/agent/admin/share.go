@@ -16,8 +16,8 @@ import (
 	"github.com/parley-mesh/parley/internal/net/underlay"
 )
 
-// shareTimeout is how long Share waits for the agent to start passing connections. Until then, the agent proxies
-// them.
+// shareTimeout is how long Share waits for the agent to start passing connections to this process. If the agent takes
+// longer, it proxies the connections in the meantime.
 const shareTimeout = time.Second
 
 // Share makes the services on ln's port reachable through the agent's gossip port. If the system can pass file
