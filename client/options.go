@@ -44,8 +44,8 @@ func Header(name, value string) CallOption {
 	return option(func(m *outgoing) { m.headers = append(m.headers, name, value) })
 }
 
-// Wait makes Send, Request or Push wait until the deadline for the node or a member of the group, and for its
-// listener. Without Wait, they fail immediately if there is no receiver.
+// Wait makes Send, Request or Push wait for the node (or a member of the group) and its listener to appear, up to the
+// call's deadline. Without Wait, they fail immediately if there is no receiver.
 func Wait() CallOption { return option(func(m *outgoing) { m.Wait = true }) }
 
 // Key sets an idempotency key for Send, Request or Put, which makes the call safe to retry after [ErrUnknownOutcome]. A

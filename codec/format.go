@@ -321,11 +321,11 @@ import (
 // and the receiver returns to its initial window. At most 32 frames may be unacknowledged, or 128 with a receiver
 // of Protocol 3.
 //
-// An opener that cannot be dialed sets "fetch" together with "open", and then fetches its peer's frames one at a
-// time. A fetch is a frame with the flags 1 and 16, whose offset counts the fetches. Its data is the ack for the
-// frame that the previous fetch returned, if any. The reply is the next frame, or is empty after at most one
-// second. The status "no handler" stops the fetching. With a peer of Protocol 3, every opener fetches, and the
-// peer stops the fetching once it has a connection to the opener.
+// If the peer cannot dial the node that opened a stream, the opener polls for the peer's frames. It sets "fetch"
+// together with "open", and then sends one fetch at a time. A fetch is a frame with the flags 1 and 16, whose offset is
+// the number of the fetch. Its data acknowledges the previously fetched frame, if any. The reply is the next frame, or
+// is empty after at most one second. The status "no handler" stops the polling. With a peer of Protocol 3, every opener
+// polls until the peer has its own connection to the opener and stops it.
 //
 // # Stream ack
 //
@@ -376,8 +376,8 @@ import (
 //	1     4  attempt, not 0
 //	5     4  the largest output that the sender wants, bytes; 0: none
 //
-// For a receiver that supports job IDs, the byte 5 and the 8-byte number in the job's ID, which is not 0, may come
-// directly before the message.
+// If the receiver supports job IDs, the message may be directly preceded by the byte 5 and the number from the job's ID
+// (8 bytes, not 0).
 //
 // # Outbox job
 //

@@ -20,7 +20,7 @@ const protocol = "parley/connection"
 func tlsConfig(id *identity.Identity) *tls.Config {
 	config := id.TLS()
 	config.NextProtos = []string{protocol}
-	config.DynamicRecordSizingDisabled = true // Conn.Write relies on each call producing one record
+	config.DynamicRecordSizingDisabled = true // Conn.Write relies on each tls.Conn.Write producing one record
 	return config
 }
 

@@ -177,7 +177,9 @@ func (c *change) dequeue(s stored) {
 	} else {
 		c.takeAssignment(s.ID)
 	}
-	if c.inPlace && s.Seq > 0 && s.Seq < st.next { // no tombstone for a damaged key, because it could hide a later message
+	// A sequence number outside this range means a damaged key. Erase such a record, because its tombstone could hide a
+	// later message.
+	if c.inPlace && s.Seq > 0 && s.Seq < st.next {
 		c.cover(s.ID, 0, "")
 	} else {
 		c.erase(s)

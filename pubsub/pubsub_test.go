@@ -169,8 +169,8 @@ func TestGroupMessageGoesToOneFreeMember(t *testing.T) {
 	})
 }
 
-// interrupted is a context that calls meanwhile on the second call of Deadline. Publish makes the first call. The
-// Messenger makes the second, after it has been given the group's members.
+// interrupted is a context that runs a test's hook in the middle of Publish, after the group's members were chosen. The
+// hook runs on the second call of Deadline, which the Messenger makes.
 type interrupted struct {
 	context.Context
 	calls     atomic.Int32

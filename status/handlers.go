@@ -71,7 +71,7 @@ const (
 	slowStreak       = 3 // consecutive failures that count as trouble if they span streakTime
 	streakTime       = 10 * time.Second
 	notNowRetention  = 45 * time.Second // short, because postponed messages are retried within seconds
-	runningRetention = 90 * time.Second // applies while a job is running, because that job may be succeeding
+	runningRetention = 90 * time.Second // keeps a failure streak while a job is running; short, because that job may succeed
 )
 
 // trouble derives the Trouble of h from its statistics. A failure streak also expires when no further messages

@@ -181,10 +181,9 @@ func (s *Stream) await(ctx context.Context, op string, notifier *await.Notifier,
 // Recv returns the next message, or io.EOF after the last one. It blocks until a message arrives or ctx is
 // done. The message is never nil, and the caller owns it.
 //
-// Other errors wrap the context's error, [ErrStreamClosed] after Close, or the error that the stream failed
-// with. A stream fails with [ErrBusy] if a large message arrives too slowly while other streams are waiting
-// for its memory. Such a message is allowed Config.StreamTimeout, plus the same again for each 64 KiB
-// received.
+// Other errors wrap the context's error, [ErrStreamClosed] after Close, or the error that the stream failed with. A
+// stream fails with [ErrBusy] if a large message arrives too slowly while other streams need the memory reserved for
+// it. The time limit is Config.StreamTimeout, extended by another StreamTimeout for each 64 KiB received.
 func (s *Stream) Recv(ctx context.Context) (msg []byte, err error) {
 	err = s.read(ctx, true, func() (_ bool, err error) {
 		msg, err = s.in.Recv()

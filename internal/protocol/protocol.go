@@ -88,7 +88,7 @@ const (
 // Topics that are never sent. Package access uses them to find the identity behind a wrapped Mailbox.
 const (
 	TopicProbeIdentity = "$probe.identity" // reserving it fails with an error that carries the identity
-	TopicProbeControl  = "$probe.control"  // reserving it succeeds, unless the Mailbox rejects every unknown topic
+	TopicProbeControl  = "$probe.control"  // baseline for that probe: reserving it fails only if the Mailbox rejects every unknown topic
 )
 
 // SharedSender is the name under which workers record the jobs of the shared outbox, whichever node hosts it.

@@ -41,8 +41,9 @@ func (d *Dialer) NoteReached(name string, addr netip.AddrPort) {
 	}
 }
 
-// adoptMetLocked removes from d.met the addresses that r's record also lists. A removed address becomes r's verified
-// address, unless the record ranks an address on this host's own network higher. d.mu is held.
+// adoptMetLocked avoids probing an address at which the peer was already reached (d.met). If the record r lists such an
+// address, it moves from d.met to the peer's path as the verified address, unless r ranks an address on this host's own
+// network higher. d.mu is held.
 func (d *Dialer) adoptMetLocked(r *roster.Record) {
 	if len(d.met[r.Name]) == 0 {
 		return

@@ -35,7 +35,8 @@ func (m *Owned) mergeParts(parts iter.Seq[part]) (err error) {
 	return err
 }
 
-// admit records a part's claim. It returns the owner's section, and the parts to apply now.
+// admit records the owner's latest stamp and checksum from p, and decides whether p can be applied yet. It returns the
+// owner's entries and the updates to apply now.
 func (m *Owned) admit(p part) (s *section, due []part) {
 	m.mu.Lock()
 	defer m.mu.Unlock()

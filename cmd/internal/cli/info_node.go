@@ -69,7 +69,7 @@ func askNode(ctx context.Context, a *admin.Client, node string) (nodeInfo, error
 	return info, nil
 }
 
-// printTable escapes the text that comes from the node's report.
+// nodeRows does not escape the text of the node's report, because printTable does.
 func nodeRows(n nodeInfo) (rows [][]cell) {
 	add := func(label, colour, format string, args ...any) {
 		rows = append(rows, []cell{{label, faint}, {sprintf(format, args...), colour}})

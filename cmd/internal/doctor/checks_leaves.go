@@ -100,8 +100,8 @@ func (e *evidence) haveOneIngress(leaves []string, home string) bool {
 	return checked
 }
 
-// homeless returns the finding for a leaf without a home. If that leaf is the examining node, it lists all others as
-// failed, so homeless marks them as explained.
+// homeless returns the finding for a leaf without a home. If the examining node is that leaf, it sees every other node
+// as failed, so homeless suppresses the findings for those nodes.
 func (e *evidence) homeless(leaf *node) Finding {
 	f := Finding{
 		Result: Fail, Nodes: []string{leaf.Name}, Title: "The leaf " + name(leaf.Name) + " has no home",

@@ -50,8 +50,8 @@ const (
 	// callBackTime is the timeout for checking the route to a leaf whose query has failed.
 	callBackTime = 2 * time.Second
 
-	// maxDialBacks is the most leaves that a cluster can have for all of them to test whether members can dial them.
-	// The test takes seconds per leaf and keeps members busy.
+	// maxDialBacks limits the test of whether members can dial a leaf. In a cluster with more leaves, not every leaf
+	// runs the test, because it takes seconds per leaf and keeps members busy.
 	maxDialBacks = 32
 
 	// maxSpliced is how many other leaves a leaf queries. It is low because each query uses a relayed connection, and

@@ -6,8 +6,8 @@ import (
 )
 
 // A name can have several grants, because it was invited again or because copies of the CA invited it independently.
-// This file determines which grant owns the name. A later grant takes a name from an admitted node only once that grant
-// has been used, because the copy of the CA that created it may not have known about the node.
+// This file determines which grant owns the name. A newer grant replaces an admitted node only after its invitation has
+// been used. Creating the grant is not enough, because that copy of the CA may not have known about the node.
 
 // grantsByName returns the single-name grants, sorted by name and then newest first, and the unrevoked patterns. It
 // uses a sorted slice because every leaf holds this index, and a map would take ten times the memory.

@@ -5,7 +5,8 @@
 // catching up after a suspend and confirming a revocation all use it. A greeting precedes the usual certificate check,
 // because a returning node may have an expired certificate and may not know the current issuers.
 //
-// Leaves follow the charter on their control connections (link.go), and greet only if that is not enough.
+// Leaves receive charter updates over their control connections (link.go), and send a greeting only if those updates do
+// not bring them up to date.
 //
 // Package charter defines the rules. A [Manager] applies them for a running node. Packages cluster, sp and netconn each
 // close their own connections to a revoked peer.

@@ -93,7 +93,7 @@ func (m *model) timeLeft(c *call, now time.Time) time.Duration {
 	}
 	lead /= time.Duration(len(m.waiting))
 	waited, limit := now.Sub(c.arrived), m.maxWait(c, now, true)
-	if waited >= limit && lead < limit/4 { // the other calls are hardly fresher
+	if waited >= limit && lead < limit/4 { // the other calls have waited almost as long
 		limit = m.maxWait(c, now, false)
 	}
 	if c.isLate || waited >= limit {

@@ -55,7 +55,8 @@ func (p *Process) DialContext(ctx context.Context, address string) (net.Conn, er
 	return d.run(ctx)
 }
 
-// As on Linux, DialFrom cannot share the port of a listener or of DialContext.
+// DialFrom dials from the given local address. As on Linux, it cannot reuse a port that a listener or a connection from
+// DialContext holds.
 func (p *Process) DialFrom(ctx context.Context, local, to netip.AddrPort) (net.Conn, error) {
 	d := &dial{p: p, to: to, reusable: true, crossed: make(chan struct{})}
 	if err := d.bind(local); err != nil {

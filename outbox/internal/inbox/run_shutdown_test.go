@@ -13,8 +13,8 @@ import (
 	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
-// tripError is the unit to which durations are rounded. Rounding hides the time that shutdown reserves for
-// groupContext's simulated round trip.
+// Durations are rounded to tripError, so that tests can ignore the short simulated round trip (see groupContext) that
+// shutdown subtracts from its limit.
 const tripError = 10 * time.Millisecond
 
 // drain shuts the Inbox down as its mailbox does, and returns the number of interrupted handlers. A limit of 0 means

@@ -43,7 +43,7 @@ func TestBboltReportsAFailureToGrow(t *testing.T) {
 	wantGuardedRollback(t, s, "growing")
 }
 
-// lockAndBegin reopens the file after ErrInvalidMapping.
+// After a failed remap, bbolt must return ErrInvalidMapping, which tells lockAndBegin to reopen the file.
 func TestBboltReportsALostMapping(t *testing.T) {
 	s := openSample(t)
 	s.db.MmapFlags = syscall.MAP_TYPE // not a valid type of mapping

@@ -38,8 +38,8 @@ var redialBackoff = await.Backoff{Min: redialMin, Max: redialMax}
 // redialed every redialMax, the member would spend all its time on connections that their dialers have already
 // abandoned. The delays therefore grow further once the member appears overloaded.
 //
-// Silence counts as overload only while a home responds. Otherwise, this node's own uplink may be down, and it must
-// notice quickly when that outage is over.
+// An unanswered dial counts as overload only if this node can still reach a home. Otherwise, its own uplink may be
+// down, and it must notice quickly when that outage is over.
 type schedule struct {
 	endpoint     codec.Endpoint
 	failures     int // counted since the schedule was reset, or since isOverloaded was set

@@ -37,7 +37,7 @@ type pollRequest struct {
 // peer is what a server knows about another. Server.mu guards it.
 type peer struct {
 	stop      context.CancelFunc
-	wasPolled bool    // a poll has succeeded, or one that began after Server.hasContact has failed
+	wasPolled bool    // a poll was conclusive: it succeeded, or failed after some peer had already responded
 	report    *report // nil if the last poll failed
 	isNewer   bool    // its last report had an unknown format
 	lag       uint64
