@@ -24,7 +24,7 @@ func (n *Node) Audience(ctx context.Context, to api.SendOptions) (api.Audience, 
 	if protocol.IsReserved(to.Topic) {
 		err = fmt.Errorf("topic %q: %w", to.Topic, unicast.ErrReservedTopic)
 	}
-	if err != nil { // every node would reject the query with the same error
+	if err != nil { // fail here, because every node would reject the topic
 		return api.Audience{}, fault(ctx, senderOf(n.Cluster), api.KindRequest, to, err)
 	}
 	target, err := queries.ParseTarget(cmp.Or(to.Node, queries.AllNodes))

@@ -14,7 +14,7 @@ import (
 )
 
 // portFile, in the data directory, stores the port that a node chose because the default port was in use. The node
-// reuses it because its peers remember that address.
+// reuses the stored port, because its peers remember that address.
 const portFile = "port"
 
 func (cfg Config) defaultBind(port int) string {

@@ -23,7 +23,8 @@ import (
 )
 
 type Config struct {
-	Cluster   cluster.Config // membership; Logger is required, and an empty Bind means a port on loopback
+	// Cluster configures membership. Its Logger is required. An empty Bind means a port on loopback.
+	Cluster   cluster.Config
 	Mail      unicast.Config // ports for direct messages
 	Outbox    outbox.Config  // retries of stored messages
 	OutboxAt  string         // the host or servers of the shared outbox; empty: group jobs use the local outbox

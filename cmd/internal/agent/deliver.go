@@ -21,7 +21,7 @@ func (a *Agent) Deliver(ctx context.Context, d api.Delivery) (r api.Result, err 
 	return r, err
 }
 
-// Deliver sends a message. It is the common path for all of the program's entry points.
+// Deliver sends a message of any kind except KindOutbox.
 func (n *Node) Deliver(ctx context.Context, d api.Delivery) (r api.Result, err error) {
 	ctx = codec.WithHeaders(ctx, d.Headers)
 	if d.Kind == api.KindRequest && d.Topic == protocol.TopicQuery {
@@ -83,8 +83,8 @@ func (n *Node) deliverToOne(ctx context.Context, d api.Delivery) (r api.Result, 
 	return r, nil
 }
 
-// awaitReceiver returns the start time of the first attempt. It does not wait if the fast path has already tried to
-// send d.
+// awaitReceiver waits for d's receiver, unless the fast path has already tried to send d. It returns the start time of
+// the first attempt.
 func (n *Node) awaitReceiver(ctx context.Context, op string, d *api.Delivery, service string) (time.Time, error) {
 	if d.First != nil {
 		return d.First.Started(), nil

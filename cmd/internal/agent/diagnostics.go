@@ -23,8 +23,8 @@ func (a *Agent) Page() http.Handler {
 	})
 }
 
-// listensTo reports whether a send to topic would be handled now. If not, near is a similar topic that has a
-// listener, if any.
+// listensTo reports whether a send to topic would be handled now. If not, near is a similar topic that has a listener,
+// or is empty.
 func (a *Agent) listensTo(topic string) (ok bool, near string) {
 	missing := a.hub.Check(api.KindSend, "", topic)
 	if missing == nil {
@@ -44,7 +44,7 @@ func (n *Node) Examine(ctx context.Context, q doctor.Query) (doctor.View, error)
 		return doctor.View{}, err
 	}
 	view := n.examiner.Examine(ctx, q)
-	// A node that cannot join is not listed as a member, but there may still be findings about it.
+	// Report an unlisted node as an error only if there are no findings about it, such as why it cannot join.
 	if _, listed := n.Cluster.Member(q.Node); q.Node != "" && !listed && len(view.Findings) == 0 {
 		return view, n.checkAlive("examine", q.Node)
 	}
@@ -87,7 +87,7 @@ func (n *Node) RoundTrip(ctx context.Context, between api.Pair) (status.Link, er
 	}
 	q := status.Query{Peer: to}
 	answer, err := n.parts.Status.Ask(ctx, from, q)
-	if errors.Is(err, status.ErrUnsupported) { // the round trip is the same from the other end
+	if errors.Is(err, status.ErrUnsupported) { // ask the other end, which measures the same round trip
 		from, q.Peer = to, from
 		answer, err = n.parts.Status.Ask(ctx, from, q)
 	}

@@ -16,7 +16,7 @@ import (
 
 const drainInterval = 200 * time.Millisecond
 
-// OutboxContents also works after the agent has stopped.
+// OutboxContents counts what the agent's outboxes store. It also works after the agent has stopped.
 func (a *Agent) OutboxContents() api.OutboxContents {
 	sum := api.OutboxContents{DataDir: a.dataDir()}
 	for _, box := range a.outboxes() {

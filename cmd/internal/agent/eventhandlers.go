@@ -55,8 +55,8 @@ func (s *eventHandlerSet) check(ctx context.Context, specs []eventhandler.Spec) 
 	return nil
 }
 
-// apply replaces the event handlers with specs and adds the changes to the counts in result. It does not rerun an
-// unchanged command, because that command may have triggered the reload.
+// apply replaces the event handlers with specs and adds the changes to the counts in result. It does not restart an
+// unchanged handler, whose command may have triggered the reload.
 func (s *eventHandlerSet) apply(specs []eventhandler.Spec, result *api.Reload) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -137,7 +137,8 @@ func (s *eventHandlerSet) failing() (all []status.Handler) {
 		}
 		reported := status.Handler{EventHandler: i + 1, Trouble: status.Failing, FailedInARow: state.FailedInARow, FailingSince: state.FailingSince}
 		if h.spec.Timeout == 0 && !state.RunningSince.IsZero() && time.Since(state.RunningSince) >= eventhandler.DefaultTimeout {
-			reported.Running = 1 // no timeout will stop this run, so there will be no retry
+			// Report the run as stuck, because no timeout will stop it and cause a retry.
+			reported.Running = 1
 		}
 		all = append(all, reported)
 	}
