@@ -206,7 +206,8 @@ func (j *joiner) awaitCatchUp(ctx context.Context) error {
 	c := j.census()
 	alive, others := c.alive, c.peers
 	if others > 0 && (n.settings.Observer || n.isLeaf()) {
-		// Only a member can merge two partitions of a cluster.
+		// This node has joined already, and joining the others would not help, because only a member can merge two
+		// partitions.
 		return nil
 	}
 	remembered := j.peerCache.Members()
@@ -228,7 +229,8 @@ func (n *Node) startTrust() {
 	t.shared, _ = n.sharing.Add(share.CharterState, trust.Shared{Manager: n.trust}, share.Traits{})
 	n.protocols = append(n.protocols, newCharterLinks(n))
 	if !n.settings.Hidden && len(t.Remembered()) > 0 {
-		// The node has restarted, and a saved member may have been revoked while it was down.
+		// The node has restarted, so it must catch up on revocations: a saved member may have been revoked while this
+		// node was down.
 		n.trust.MarkStale()
 	}
 	n.trust.Start()

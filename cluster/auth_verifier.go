@@ -40,8 +40,10 @@ type verifier struct {
 	checking  await.Mutex // held by checkCertificates; guards lastCheck
 	lastCheck fullCheck
 
-	mu         sync.Mutex                             // guards this block
-	missing    map[identity.Fingerprint]time.Time     // when each certificate that a short seal referred to was found missing
+	mu sync.Mutex // guards this block
+	// missing lists the certificates that short seals referred to but that this node lacks, with the time of the latest
+	// reference.
+	missing    map[identity.Fingerprint]time.Time
 	rejections []listedRejection                      // oldest first
 	refusals   map[netip.AddrPort]*certificateRefusal // most recent refusal of this node's certificate, by member
 }
@@ -263,7 +265,8 @@ func (p *publisher) spreadCertificate() {
 }
 
 func (p *publisher) sendCertificate(r *roster.Record) {
-	if packet := p.certificatePacket.Load(); packet != nil && !r.Leaf { // a leaf gets the certificate from its home, along with the record
+	// Skip leaves, which get the certificate from their homes along with the record.
+	if packet := p.certificatePacket.Load(); packet != nil && !r.Leaf {
 		_ = p.node.sendPacket(r, packet.msg)
 	}
 }
@@ -291,7 +294,7 @@ func (v *verifier) fetchCertificates(ctx context.Context, addr netip.AddrPort, b
 	}
 	v.mu.Unlock()
 	known := func(f identity.Fingerprint) bool { return n.identity.Remembered(f) != nil }
-	// Some certificates may have arrived in the meantime.
+	// Skip the certificates that have arrived in the meantime.
 	if unknown := slices.DeleteFunc(slices.Clone(wanted), known); len(unknown) > 0 {
 		if err := n.transport.FetchCertificates(ctx, addr, unknown); err != nil && ctx.Err() == nil {
 			n.quiet.Warn("cannot fetch the certificates of members", "addr", addr.String(), "err", err)
