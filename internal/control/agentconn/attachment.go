@@ -98,7 +98,8 @@ func (a *attachment) event(f *frame.FromAgent) (ev api.ListenerEvent, err error)
 		if !a.isAttached || f.Ref.IsZero() {
 			return ev, FaultIn(f)
 		}
-		ev = api.ListenerEvent{Type: api.ListenerWarning, Warning: FaultIn(f).Message} // the fault concerns one answer or report
+		// The fault concerns only one answer or report, so the stream continues.
+		ev = api.ListenerEvent{Type: api.ListenerWarning, Warning: FaultIn(f).Message}
 	case frame.TypeEnd:
 		if f.Error != nil {
 			return ev, FaultIn(f)
@@ -116,7 +117,7 @@ func (a *attachment) messageEvent(f *frame.FromAgent) api.ListenerEvent {
 		f.Message.Body = bytes.Clone(f.Message.Body)
 	}
 	*m = f.Message
-	// The agent omits these fields for a streaming subscription.
+	// The agent omits the time and ID for a streaming subscription, so generate them here.
 	if m.Time.IsZero() {
 		m.Time = time.Now()
 	}

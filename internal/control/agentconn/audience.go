@@ -27,7 +27,8 @@ func (c *Client) audience(ctx context.Context, to api.SendOptions) (a api.Audien
 		a, err = c.legacyAudience(ctx, to)
 	}
 	if f, ok := errors.AsType[*api.Fault](err); ok {
-		f.Outcome = api.NotDelivered // the agent omits the outcome, because this call carries no message
+		// Nothing was sent. The agent omits the outcome, because this call carries no message.
+		f.Outcome = api.NotDelivered
 	}
 	return a, err
 }

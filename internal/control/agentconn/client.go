@@ -32,8 +32,8 @@ type Client struct {
 	http     *http.Client
 }
 
-// New returns a client for the agent whose socket is at path. It connects on the first call, and finds the socket
-// again if it has moved after a logout.
+// New returns a client for the agent whose socket is at path. The client connects on the first call. It follows the
+// socket if the agent moves it because the user's logout removed $XDG_RUNTIME_DIR.
 func New(path string) *Client {
 	c := &Client{path: func() string { return path }, dial: socket.Dialer(path), Grace: grace}
 	c.http = &http.Client{Transport: &http.Transport{
@@ -44,7 +44,8 @@ func New(path string) *Client {
 			}
 			return &clientConn{Conn: conn, closed: make(chan struct{})}, nil
 		},
-		ExpectContinueTimeout: math.MaxInt64, // see heldBody; the call's context limits the wait
+		// Never send a heldBody before the agent asks for it. The call's context limits the wait.
+		ExpectContinueTimeout: math.MaxInt64,
 		DisableCompression:    true,
 		MaxIdleConnsPerHost:   64,
 		IdleConnTimeout:       30 * time.Second,

@@ -15,8 +15,8 @@ import (
 
 // This file supports agents that run an older release than the command.
 //
-// Agents up to 0.3 ignore unknown parameters. If that would change the meaning of a call, the call uses a separate
-// path, which those agents reject.
+// Agents up to 0.3 ignore unknown parameters. If ignoring a parameter would change the meaning of a call, the call uses
+// a separate URL path, so that those agents reject it.
 
 // ErrOldAgent is the cause of a fault for a call that the agent's release does not support.
 var ErrOldAgent = errors.New("the agent runs an older release")
@@ -33,8 +33,8 @@ func (c *Client) explainOldAgent(err error, outcome, lacks string) error {
 }
 
 // dropCommandAdvice removes advice about command-line flags from a fault that is meant for a client library. An older
-// agent ignores api.HeaderLanguage and always words its advice for commands. Only such an agent's faults have a
-// Reason.
+// agent sends such advice because it ignores api.HeaderLanguage. Its faults are recognized by their Reason field, which
+// newer agents leave empty for a library.
 func (c *Client) dropCommandAdvice(f *api.Fault) *api.Fault {
 	if c.language != "" && f.Reason != "" {
 		return f.WithAdvice(api.Advice{})
@@ -147,7 +147,7 @@ func (c *Client) allMembers(ctx context.Context) (api.Audience, error) {
 // groupMembers lists a group through Recipients, which applies the agent's policy on who may join the group.
 func (c *Client) groupMembers(ctx context.Context, to api.SendOptions) (api.Audience, error) {
 	r, err := c.Recipients(ctx, to)
-	if f, ok := errors.AsType[*api.Fault](err); ok && f.Code == api.CodeEmptyGroup { // replace the agent's message, which mentions cp
+	if f, ok := errors.AsType[*api.Fault](err); ok && f.Code == api.CodeEmptyGroup { // the agent's error message mentions the cp command, so replace it
 		empty := api.Failed(f.Code, api.NotDelivered, "request to "+display.Word(to.Node), "the group has no live member", api.Advise("see %s", api.Command("members")), f)
 		empty.Denied, err = f.Denied, empty
 	}

@@ -10,9 +10,9 @@ import (
 
 // heldBody is a request body that is sent only when the agent asks for it (Expect: 100-continue).
 //
-// Holding the body back makes the outcome of a failed call known. An agent that shuts down closes connections whose
-// requests it has not started, which looks like a crash during the call. If the body has not been sent, the message is
-// certainly NOT DELIVERED.
+// Holding the body back lets the client determine the outcome of a failed call. During shutdown, an agent closes
+// connections whose requests it has not started, and the client cannot tell this from a crash during the call. If the
+// body has not been sent, the message is certainly NOT DELIVERED.
 type heldBody struct {
 	mu        sync.Mutex
 	asked     bool

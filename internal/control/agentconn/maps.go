@@ -18,7 +18,7 @@ type Map struct {
 	Link    *Link // a Link to Agent; if nil, each call opens a separate session
 	Name    string
 	Timeout time.Duration // limits each response from the agent, except for the changes in a watch
-	Wait    bool          // fail unless the agent's copy of the map synchronizes in time
+	Wait    bool          // fail if the agent's copy of the map does not synchronize within Timeout
 
 	OnState func(api.MapState) // receives the sync state of the agent's copy; required
 	Idle    func() error       // called before each wait for the agent; may be nil

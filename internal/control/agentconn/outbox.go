@@ -39,8 +39,8 @@ func (c *Client) Backlog(ctx context.Context, group string) (backlog.Summary, er
 	return summary, c.explainOldAgent(err, "", "job counts")
 }
 
-// messagePath returns the URL path of a message. It escapes the receiver, because a tag in a group name may contain
-// any character.
+// messagePath returns the URL path of the message with the given ID. It escapes the ID's receiver part, which may be a
+// group name whose tag contains any character.
 func messagePath(id string) string {
 	slash := max(strings.LastIndexByte(id, '/'), 0)
 	return api.PathOutbox + "/" + url.PathEscape(id[:slash]) + id[slash:]

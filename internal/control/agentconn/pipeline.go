@@ -33,7 +33,7 @@ type Pipeline struct {
 
 	results chan Result
 	closed  chan struct{}
-	readErr error // why results is closed
+	readErr error // why the results channel was closed
 }
 
 // Result is the answer to a call or a flush, or the fault of a quiet message.
@@ -106,7 +106,7 @@ func (p *Pipeline) Transmit() { p.session.transmit() }
 // Results returns the channel of results, which is closed when the session closes.
 func (p *Pipeline) Results() <-chan Result { return p.results }
 
-// Lost returns the fault that applies to every message that has no Result when Results is closed.
+// Lost returns the fault to report for each message that still has no Result after the Results channel has closed.
 func (p *Pipeline) Lost() error {
 	if f, ok := errors.AsType[*api.Fault](p.readErr); ok {
 		return api.NewFault(f.Code, api.Unknown, fmt.Sprintf("the agent closed the session (%s): %s", api.Unknown, f.Message), f)
@@ -149,9 +149,9 @@ func (p *Pipeline) read() {
 	}
 }
 
-// readUnlessFrozen reads from the agent, and fails if the agent is frozen. After a long silence it sends a hello, and
-// fails only if the agent does not answer. Silence alone proves nothing, because a quiet message's timeout starts only
-// when the agent processes it.
+// readUnlessFrozen reads from the agent, and fails if the agent is frozen. A long silence does not prove this, because
+// a quiet message's timeout starts only when the agent processes the message. After such a silence, readUnlessFrozen
+// therefore sends a hello, and fails only if the agent does not answer.
 func (p *Pipeline) readUnlessFrozen(b []byte) (int, error) {
 	s := p.session
 	_ = s.conn.SetReadDeadline(time.Now().Add(max(p.timeout, grace)))
