@@ -29,7 +29,7 @@ func senderOf(node *cluster.Node) sender {
 }
 
 func (s sender) advisePolicy(op string, to api.SendOptions) api.Advice {
-	switch op { // the policy uses other names for these operations
+	switch op { // translate to the operation names that the policy uses
 	case pipeCommand(to):
 		op = "stream"
 	case opDryRun:

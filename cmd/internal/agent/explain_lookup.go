@@ -88,7 +88,7 @@ func (c failedCall) explainEmptyGroup() *api.Fault {
 	}
 	why, next := cluster.ErrEmptyGroup.Error(), api.Advise("%s lists the groups", api.Command("groups"))
 	if lookup, ok := errors.AsType[*cluster.LookupError](c.err); ok {
-		why = lookup.Err.Error() // the text may mention the policy
+		why = lookup.Err.Error() // prefer the lookup's text, which may name the policy as the cause
 		if suggest.Tags(lookup.Node) != nil {
 			next := api.Advise("a group selects by one tag, so everything after the first = is its value (%s shows the tags)", api.Command("members"))
 			return c.because(api.CodeEmptyGroup, why, next).Suggesting(similar(c.err))

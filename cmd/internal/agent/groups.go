@@ -102,7 +102,8 @@ func (n *Node) fetchMembership(ctx context.Context, group string) (unknown []str
 	defer cancel()
 	err := n.Cluster.FetchServices(ctx, group, "")
 	unknown = slices.Sorted(maps.Keys(n.Cluster.Overdue(group)))
-	if late, ok := errors.AsType[*cluster.LookupError](err); ok && !late.NoHome && ctx.Err() != nil && len(unknown) == 0 { // timed out before any fetch became overdue
+	// If the fetch timed out before any node became overdue, report the node that the error names.
+	if late, ok := errors.AsType[*cluster.LookupError](err); ok && !late.NoHome && ctx.Err() != nil && len(unknown) == 0 {
 		return []string{late.Node}
 	}
 	return unknown

@@ -38,7 +38,7 @@ type handler struct {
 	tried  chan struct{} // closed after the first attempt to attach
 }
 
-// init sets up the handlers' environment, in which parley commands use this agent and its secrets are cleared.
+// init sets up the handlers' environment, which points parley commands at this agent and omits the agent's secrets.
 func (s *handlerSet) init(a *Agent, log *slog.Logger, socket string) {
 	s.agent, s.log = a, log
 	s.env = []string{"PARLEY_SOCKET=" + socket, "PARLEY_AGENT=", "PARLEY_KEY=", EnvToken + "="}
@@ -115,7 +115,7 @@ func match(handlers []*handler, specs []runner.Spec) (matched, rest []*handler) 
 	return matched, rest
 }
 
-// start returns nil after close.
+// start runs a new handler for spec. It returns nil if the set is closed.
 func (s *handlerSet) start(spec runner.Spec) *handler {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -127,7 +127,7 @@ func (s *handlerSet) start(spec runner.Spec) *handler {
 	tried := sync.OnceFunc(func() { close(h.tried) })
 	created := make(chan struct{})
 	log := func(level slog.Level, msg string, args ...any) {
-		<-created // a command can fail before Start returns
+		<-created // a command can log before Start has returned and h.Runner is set
 		s.log.Log(ctx, level, msg, append(args, "handler", h.Command().Line)...)
 	}
 	h.Runner = runner.Start(spec, runner.Config{
@@ -171,8 +171,8 @@ func (s *handlerSet) start(spec runner.Spec) *handler {
 	return h
 }
 
-// keepAttached serves h until ctx is done or the agent shuts down. It retries after a rejection, because the policy
-// may later allow a group that it now forbids.
+// keepAttached serves h until ctx is done or the agent shuts down. It retries after a rejection, because the policy may
+// later allow a forbidden group.
 func (s *handlerSet) keepAttached(ctx context.Context, h *handler, rejected func(err error, pause time.Duration)) {
 	backoff := await.Backoff{Min: 100 * time.Millisecond, Max: 30 * time.Second}
 	for {

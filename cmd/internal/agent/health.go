@@ -17,7 +17,7 @@ const livenessTimeout = 4 * time.Second
 // as live, so that a supervisor lets it finish.
 func (a *Agent) CheckLive(ctx context.Context) error {
 	err := a.selfCheck.run(ctx, func() error {
-		a.parts.Limits() // takes those locks
+		a.parts.Limits() // called only to check that the locks can be acquired
 		_, err := a.Mail.Ping(a.ctx, a.Cluster.Name())
 		return err
 	})
