@@ -81,7 +81,8 @@ func profiles(name Profile) (p profile, ok bool) {
 		c.ProbeTimeout = 300 * time.Millisecond
 		c.GossipInterval = 100 * time.Millisecond
 		c.GossipToTheDeadTime = 15 * time.Second
-		c.AwarenessMaxMultiplier = 4 // limits a probe, and so memberlist's shutdown, to 2 s
+		// This limits a probe to 2 s, and so also memberlist's shutdown.
+		c.AwarenessMaxMultiplier = 4
 		p = profile{
 			publishGap:       200 * time.Millisecond,
 			queryTimeout:     500 * time.Millisecond,

@@ -45,7 +45,8 @@ func (d *dialer) CheckRoute(ctx context.Context, node string, timeout time.Durat
 		check.ProofErr = d.authenticateOn(ctx, conn, r, check.Took)
 	}
 	if (err != nil || check.ProofErr != nil) && r.Alive() && !r.Leaf {
-		// An application's connection would fall back to a relay here. For a leaf, Probe has already tried the homes.
+		// Look for a relay, as an application's connection would. Leaves are skipped, because Probe has already tried
+		// their homes.
 		check.Via = d.findRelay(ctx, r, timeout)
 	}
 	return check
@@ -54,7 +55,8 @@ func (d *dialer) CheckRoute(ctx context.Context, node string, timeout time.Durat
 // authenticateOn verifies that the peer on conn is the instance r, and closes conn.
 func (d *dialer) authenticateOn(ctx context.Context, conn net.Conn, r *roster.Record, roundTrip time.Duration) error {
 	defer conn.Close()
-	// Dialing through a home completes before the peer is reached, so roundTrip may be too low.
+	// roundTrip may be too low, because a dial through a home completes before the peer is reached. Use at least the
+	// round trip to the homes.
 	limit := authTimeout + authRoundTrips*max(roundTrip, d.node.homes.roundTrip())
 	proving, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()

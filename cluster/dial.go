@@ -140,11 +140,11 @@ func (d *dialer) dialWithPreamble(ctx context.Context, addr netip.AddrPort, prea
 
 func (d *dialer) Substitute(conn, standIn net.Conn) { d.Conns.Substitute(conn, standIn) }
 
-// closeConns closes the unicast and sp connections for whose route chosen returns true, so that their users redial.
-// Node.mu may be held.
+// closeConns closes each unicast or sp connection whose route satisfies chosen, so that its user redials. Node.mu may
+// be held.
 func (d *dialer) closeConns(chosen func(conns.Route) bool) {
 	if taken := d.Conns.Take(chosen); len(taken) > 0 {
-		d.node.spawn(func() { // Close blocks on reads and writes in progress
+		d.node.spawn(func() { // close in the background, because Close waits for reads and writes in progress
 			for _, conn := range taken {
 				_ = conn.Close()
 			}
@@ -157,7 +157,7 @@ func (d *dialer) closeConns(chosen func(conns.Route) bool) {
 func (d *dialer) noteRecordLocked(previous, r *roster.Record) {
 	n := d.node
 	if r.Key == n.key || r.Observer || n.isReplacedLocked(r) {
-		// Connections are tracked by peer name, and the name does not refer to this instance.
+		// Leave the connections open. They are tracked by peer name, and r is not the peer that this name refers to.
 		return
 	}
 	d.NoteRecord(previous, r)
@@ -168,16 +168,15 @@ func (d *dialer) noteRecordLocked(previous, r *roster.Record) {
 	}
 	switch {
 	case previous == nil:
-	// The next case handles a change of address. A member skips it for a leaf, because the HomeList reports a leaf's
-	// moves.
+	// The next case handles a change of address. If r is a leaf, a member skips that case, because it learns of the
+	// leaf's moves from the HomeList.
 	case !slices.Contains(r.Addrs(), previous.Addr) && (!r.Leaf || n.selfLocked().Leaf):
 		d.closeConns(func(route conns.Route) bool {
 			return route.Peer == r.Name && route.LeavesSite() && (!r.Leaf || route.Home == "") || route.Home == r.Name
 		})
 		n.presence.hangUpOnLocked(r.Name)
 	case r.Leaf && previous.Alive() && r.Status == roster.Failed && !n.homes.isHomelessLocked():
-		// A node that has lost its homes lists all leaves as failed, so it must not close their connections for that
-		// reason.
+		// A node that has lost its homes lists all leaves as failed, even healthy ones, so it skips this case.
 		d.closeConns(func(route conns.Route) bool { return route.Peer == r.Name && !route.Watched })
 	}
 }
@@ -288,7 +287,8 @@ func (h dialHost) CheckRelay(request wire.ConnectRequest, to *roster.Record) err
 	if n.identity == nil {
 		return nil
 	}
-	// A relayed connection may outlive the certificate that signed its connect request.
+	// Accept an expired certificate if the caller has renewed it, because a relayed connection may outlive the
+	// certificate that signed its connect request.
 	if _, err := n.identity.Sealer(request.Seal); err != nil && !h.isRenewed(request.From, err) {
 		return err
 	}
@@ -327,7 +327,7 @@ func (d *dialer) audience(key string, addr netip.AddrPort) mlnet.Audience {
 	switch r := d.node.record(key); {
 	case r == nil:
 		return mlnet.Unknown
-	// CertificateErr is cheaper to check, but is set only on members that were alive.
+	// CertificateErr is set only on members that were alive, so also check the certificate itself, which is slower.
 	case r.CertificateErr != nil, certificateError(d.node.identity, r) != nil:
 		return mlnet.Rejected
 	case r.Leaf, d.PacketAddr(r) != addr: // a leaf's address may belong to another node

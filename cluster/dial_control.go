@@ -100,7 +100,8 @@ func (d *dialer) sendByHome(to *roster.Record, msg []byte) error {
 	if len(conns) == 0 {
 		return fmt.Errorf("no home of the leaf %s is connected", to.Name)
 	}
-	if msg[1] != wire.MsgDigests { // routine digests should not trigger a health check of the homes
+	// Check the health of the homes, unless the message is only a routine digest.
+	if msg[1] != wire.MsgDigests {
 		n.homes.checkLocked()
 	}
 	conns[0].Send(wire.FrameMsg, wire.Addressed(to.Key, msg))

@@ -54,8 +54,8 @@ func (d *dialer) port(number uint16) func(context.Context, net.Conn) {
 	return nil
 }
 
-// isMailboxPort reports whether this node advertises its Messenger at port. Peers expect to reach that port through the
-// gossip port. The Messenger may not have registered it with Share, if its Directory hides Node.Router.
+// isMailboxPort reports whether this node advertises its Messenger at port. Such a port must be reachable through the
+// gossip port even if it was not registered with Share, which happens if the Messenger's Directory hides Node.Router.
 func (d *dialer) isMailboxPort(port uint16) bool {
 	own := d.node.record(d.node.key)
 	at := netip.AddrPortFrom(own.Addr.Addr(), port).String()
