@@ -54,8 +54,8 @@ func (r *Receiver) Report(ctx context.Context, listenerID string, report api.Lis
 	return nil
 }
 
-// truncatedWarning is reported for a subscription that closed without its final frame. That frame counts the missed
-// messages, but the agent cannot send it if the connection's buffer is full.
+// truncatedWarning is reported for a subscription that closed without its final frame, which gives the number of missed
+// messages. An exiting agent cannot send that frame if the connection's buffer is full.
 const truncatedWarning = "messages may have been missed: the agent exited before this subscriber had read them all; after a graceful shutdown, the agent's last log line gives the count"
 
 func (r *Receiver) events(ctx context.Context, kind string, opts api.ListenOptions) iter.Seq2[api.ListenerEvent, error] {

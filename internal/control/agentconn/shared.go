@@ -49,7 +49,7 @@ func newSharedSession(c *Client, open context.Context, conn *session) *SharedSes
 		window: newWindow(load{limits.Calls, limits.Window}), waits: newWindow(load{maxWaits, math.MaxInt}),
 		calls: make(map[uint64]*call), streams: make(map[uint64]*Stream),
 	}
-	go func() { s.end(s.read()) }() // exits when the connection closes; close waits for it
+	go func() { s.end(s.read()) }() // exits when the connection closes; s.close waits for it
 	return s
 }
 

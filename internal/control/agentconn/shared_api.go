@@ -15,7 +15,8 @@ import (
 // Deliver sends a message. The caller must check the receipt of a broadcast or publish with [api.Delivery.Check].
 func (s *SharedSession) Deliver(ctx context.Context, d *api.Delivery) (api.Result, error) {
 	request := frame.Message(frame.Ref{}, *d, 0)
-	if s.isOld() || !utf8.ValidString(d.Owner) { // JSON would alter a binary owner key, which could select another member
+	// Use HTTP for a binary owner key too. JSON would alter the key, and the message could go to the wrong member.
+	if s.isOld() || !utf8.ValidString(d.Owner) {
 		return s.deliverOverHTTP(ctx, &request)
 	}
 	var response frame.FromAgent
@@ -24,7 +25,8 @@ func (s *SharedSession) Deliver(ctx context.Context, d *api.Delivery) (api.Resul
 	}
 	r := resultIn(&response)
 	if f := response.Error; f != nil && f.Receipt == nil && f.Published == nil {
-		if f.Code == api.CodeCanceled && ctx.Err() == context.DeadlineExceeded { // see cancelsAtDeadline
+		// The client canceled the call at its deadline (see cancelsAtDeadline), so report a timeout.
+		if f.Code == api.CodeCanceled && ctx.Err() == context.DeadlineExceeded {
 			return r, s.timedOut(&request, f.Outcome, "it timed out")
 		}
 		f.Output, r.Reply = r.Reply, nil
@@ -100,7 +102,7 @@ func (s *SharedSession) Audience(ctx context.Context, to api.SendOptions) (api.A
 		err = FaultIn(&response)
 	}
 	if f, ok := errors.AsType[*api.Fault](err); ok {
-		f.Outcome = api.NotDelivered // no request of the query has been sent
+		f.Outcome = api.NotDelivered // the query has not been sent to any node
 	}
 	return api.Audience{}, err
 }

@@ -40,7 +40,7 @@ func (s *SharedSession) call(ctx context.Context, request *frame.FromClient, res
 	defer ticket.release()
 	for backoff := (await.Backoff{Min: 10 * time.Millisecond, Max: maxRetryDelay}); ; {
 		if setsTimeout {
-			// With whole milliseconds, consecutive calls have the same timeout, which the agent parses faster.
+			// Truncate to milliseconds so that consecutive calls have the same timeout, which the agent parses faster.
 			request.Timeout = max(time.Until(deadline)-reserve, time.Millisecond).Truncate(time.Millisecond)
 		}
 		if err := s.exchange(ctx, &ticket, request, response); err != nil || !response.WindowFull {

@@ -22,8 +22,8 @@ import (
 	"github.com/parley-mesh/parley/internal/net/sockerr"
 )
 
-// clientConn lets an agent respond before it has read the whole request. The HTTP client
-// drops the response as soon as a Write fails, so a failed Write waits for Close.
+// clientConn lets an agent respond before it has read the whole request. The HTTP client would drop that response as
+// soon as a Write failed, so a failed Write does not return until the connection is closed.
 type clientConn struct {
 	net.Conn
 	once   sync.Once

@@ -17,8 +17,8 @@ import (
 // lane can thus use three quarters of the calls and half of the bytes.
 //
 // A call whose lane has nothing else in flight is a "first call". Its share counts only the destination's other first
-// calls, so a topic makes progress while others are slow. Otherwise a handler that calls another topic of its node
-// could wait behind its own callers.
+// calls, so that slow topics do not block other topics. Otherwise a handler that calls another topic on its own node
+// could wait behind the calls that are waiting for that handler.
 //
 // Admission depends only on the calls in flight, so other lanes need to be woken only on a release.
 type window struct {
@@ -44,8 +44,8 @@ const (
 	// its size is free, or enough for the largest call.
 	headroom = 64
 
-	// usedPerFree is the maximum ratio of a share to the free call slots, so a share can reach three quarters of all
-	// slots. For first calls, the ratio also applies to bytes.
+	// usedPerFree limits a share to this multiple of the free call slots, which is three quarters of all slots at most.
+	// For first calls, the same ratio also applies to bytes.
 	usedPerFree = 3
 
 	// These constants bound the work that a release does. A lane has at most one first call, so maxLanes also limits
@@ -142,7 +142,7 @@ func (w *window) acquire(ctx context.Context, ended <-chan struct{}, to route, s
 	default:
 	}
 	l.waiters.Remove(element)
-	w.wakeLaneLocked(l) // the next call may be smaller
+	w.wakeLaneLocked(l) // the next waiting call may be small enough to fit
 	w.pruneLocked(l)
 	return ticket{}, false
 }
@@ -165,7 +165,8 @@ func (t *ticket) release() {
 		w.wakeDestinationLocked(d)
 		probes += len(d.blocked)
 	}
-	// The search may have skipped the ticket's own destination, and no other release may follow to wake it.
+	// The loop may have stopped before the ticket's own destination. Wake that destination now, because this may be the
+	// last release.
 	if probes >= maxProbes {
 		w.wakeDestinationLocked(own)
 	}
@@ -182,8 +183,8 @@ func (w *window) fitsLocked(l *lane, size int) bool {
 		share := l.destination.first
 		needed := min(
 			share.bytes/usedPerFree+largestCall, // enough for the largest call
-			headroom*size,                       // small calls can continue when large ones have used the share
-			share.bytes+size,                    // more headroom would make the call wait for other destinations
+			headroom*size,                       // lets small calls continue when large ones have used up the share
+			share.bytes+size,                    // requiring more would make the call wait for other destinations
 		)
 		return share.calls < usedPerFree*w.free.calls && needed <= w.free.bytes
 	}
