@@ -132,7 +132,8 @@ func (e *CertificateError) Unwrap() error { return e.Err }
 // JoinError reports that joining failed through every seed.
 type JoinError struct {
 	Seeds []*SeedError
-	Cause error // the context's cause if it was done first, or an error stating that no seeds were given
+	// Cause is the context's cause if the context was done first, or an error stating that no seeds were given.
+	Cause error
 }
 
 func (e *JoinError) Error() string {
@@ -168,8 +169,8 @@ type LookupError struct {
 	// without a home, which lists unreachable nodes as failed, or an observer that cannot reach the members that would
 	// know.
 	NoHome bool
-	// For ErrUnknownNode and ErrEmptyGroup: live nodes and groups with similar names, closest match first. It may be
-	// omitted while many lookups fail in a large cluster.
+	// For ErrUnknownNode and ErrEmptyGroup: live nodes and groups with similar names, closest match first. In a large
+	// cluster, the list may be omitted while many lookups fail.
 	Similar   []string
 	Elsewhere string   // for ErrNoService: the advertised endpoint, if Config.Endpoints and EndpointDomains do not allow it
 	Offers    []string // for ErrNoService: up to 16 services that the node does offer, sorted

@@ -140,7 +140,7 @@ const (
 	digestSize  = 1 + 8
 	settledSize = digestSize + 8
 
-	digestIntervals = 10 // gossip intervals since the last match before a mismatch triggers a repair
+	digestIntervals = 10 // a mismatch triggers a repair only this many gossip intervals after the last match
 	digestMisses    = 2  // consecutive mismatches that trigger a repair
 )
 
@@ -241,7 +241,8 @@ func (c *comparison) repairDue(same bool, now time.Time, delay, maxBackoff time.
 	if now.Sub(c.agreed) < delay || c.misses < digestMisses || now.Before(c.next) {
 		return false
 	}
-	if now.Sub(c.next) > maxBackoff { // no repair was needed for a long time, so the last one worked
+	// Reset the backoff after a long time without a repair, because the last repair evidently worked.
+	if now.Sub(c.next) > maxBackoff {
 		c.backoff = 0
 	}
 	c.misses = 0

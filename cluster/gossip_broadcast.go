@@ -233,7 +233,8 @@ const (
 	// gossipQueue is the maximum number of queued messages, which take at most 1.4 MiB.
 	gossipQueue = 1024
 
-	// A node may send gossipBurst's worth of traffic in one burst, but at least gossipBurstPackets packets.
+	// A burst may contain as much traffic as the rate limit allows in gossipBurst, or gossipBurstPackets packets if
+	// that is more.
 	gossipBurst        = 4 * time.Second
 	gossipBurstPackets = 8
 )
@@ -305,7 +306,8 @@ func (g *gossip) enqueue(payload []byte, relay, transmit bool, now time.Time) (d
 	g.refillLocked(rate, now)
 	missing := cost - g.tokens
 	if full {
-		// A full queue rejects the message regardless of tokens. The caller may retry after one packet's time.
+		// Reject the node's own message even if there are enough tokens. RetryAfter is then the time that one packet
+		// takes.
 		missing = 1
 	}
 	if missing > 1e-9 && !relay { // tolerate floating-point rounding
