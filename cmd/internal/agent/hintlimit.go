@@ -13,8 +13,8 @@ const (
 	minSearchPause    = time.Second
 )
 
-// hintLimiter rate-limits the searches for receivers whose only purpose is to add a hint to a successful command. The
-// zero value is ready to use.
+// hintLimiter rate-limits receiver searches that serve only to add a hint to a successful command. The zero value is
+// ready to use.
 type hintLimiter struct {
 	mu        sync.Mutex
 	searching bool

@@ -84,7 +84,8 @@ func (n *Node) sample(service string, preferred ...string) []string {
 		add(n.Cluster.Name())
 	}
 	offers := n.Cluster.Recipients(service)
-	if len(offers) > maxNearbyNodes { // querying a few arbitrary leaves of a large fleet would cost them traffic and rarely help
+	// In a large fleet, skip the leaves. Querying an arbitrary few would cost them traffic and rarely help.
+	if len(offers) > maxNearbyNodes {
 		maps.DeleteFunc(offers, func(node string, _ bool) bool { return n.Cluster.IsLeaf(node) })
 	}
 	names := slices.Sorted(maps.Keys(offers))

@@ -42,9 +42,9 @@ func (l *listener) forgetAbandoned(d *delivery) {
 // retryOfAbandoned reports whether m, which has found no free listener, must be rejected because a listener is still
 // running an earlier attempt. If so, r is the rejection.
 //
-// The job goes back to its sender, which records the reason and tries other members. If all of this node's listeners
-// for the job are still running it, one rejection per timeout period counts as an attempt, so that the job does not
-// wait forever.
+// The job goes back to its sender, which records the reason and tries other members. If the job hangs in every local
+// listener that could take it, one rejection per timeout period counts as an attempt, so that the job does not wait
+// forever.
 func retryOfAbandoned(a *audience, m *message) (r result, hangs bool) {
 	if m.Kind != api.KindOutbox {
 		return result{}, false

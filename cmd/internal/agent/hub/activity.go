@@ -81,7 +81,7 @@ func (a *activity) timeoutError() error {
 
 func (a *activity) count(m *api.Message, answer api.Answer) {
 	c := &a.counts
-	// Such a job becomes a dead letter, so the handler is not reported as failing.
+	// A job answered with Never becomes a dead letter, and does not mark the handler as failing.
 	never := answer.Verdict == api.Never && m.Kind == api.KindOutbox
 	switch {
 	case answer.Verdict >= api.Returned:

@@ -194,7 +194,7 @@ func (h *Hub) AnswerNow(listenerID string, seq uint64, a api.Answer, b *flush.Ba
 		r.reply = nil
 		h.noteOverdueLocked(d, a)
 	}
-	// The command was probably killed by the shutdown, because supervisors such as systemd signal all processes of a
+	// Blame the shutdown, which probably killed the command: supervisors such as systemd signal all processes of a
 	// service.
 	if (l.drain != nil || h.isShuttingDown) && isUnreported(a) {
 		r.cutoff = byShutdown
@@ -210,8 +210,8 @@ func (h *Hub) AnswerNow(listenerID string, seq uint64, a api.Answer, b *flush.Ba
 	h.finishLocked(d, r)
 }
 
-// beginDrainLocked stops giving l messages, except for queued ones that were acknowledged to their senders and have a
-// number up to last.
+// beginDrainLocked stops giving l new messages. l still receives queued messages that were already acknowledged to
+// their senders, up to arrival number last.
 func (h *Hub) beginDrainLocked(l *listener, last uint64) {
 	if l.drain == nil || last < l.drain.last {
 		l.drain = &drain{last}
@@ -220,8 +220,8 @@ func (h *Hub) beginDrainLocked(l *listener, last uint64) {
 	h.exitUnservedLocked(l.opts.Groups)
 }
 
-// dismissLocked detaches a listener whose drain has timed out. It adds the acknowledged messages that no other
-// listener can take to l.lost, which is reported to the client.
+// dismissLocked detaches a listener whose drain has timed out. Acknowledged messages that no other listener can take
+// are counted in l.lost and reported to the client.
 func (h *Hub) dismissLocked(l *listener) {
 	h.detachLocked(l)
 	l.lost += l.waiting.count(func(m *message) bool { return m.acknowledged && !m.hasSuccessor() })

@@ -38,7 +38,7 @@ func (h *Hub) showLocked(m *message) {
 	}
 }
 
-// isNewToLocked reports whether l has not been shown an earlier attempt of m, and records that it is shown this one.
+// isNewToLocked reports whether l has not yet seen any attempt of m, and marks m as seen by l.
 func (h *Hub) isNewToLocked(l *listener, m *message) bool {
 	if m.Kind != api.KindOutbox {
 		return true
@@ -143,7 +143,7 @@ func (h *Hub) finishCopyLocked(d *delivery, err error) {
 	if m.unconfirmed > 0 {
 		return
 	}
-	if m.failure != nil { // it may have been printed, so do not offer it to another printer
+	if m.failure != nil { // m may have been printed, so do not offer it to another printer
 		m.claim = pastPrinters
 	}
 	h.routeLocked(m)

@@ -27,7 +27,7 @@ type delivery struct {
 	due       time.Time  // deadline for the answer; zero if none
 	stopped   *stopOrder // nil unless the listener was told to stop the work
 	stuckAt   time.Time  // when stopTimeout expired without an answer, or zero
-	chargedAt time.Time  // when a stored job that was told to stop last used up an attempt
+	chargedAt time.Time  // when this abandoned job was last charged an attempt
 }
 
 // A stopOrder holds the errors to report for a message whose listener was told to stop the work. If the work succeeds

@@ -72,8 +72,8 @@ func (h *Hub) TakeBroadcast(ctx context.Context, b broadcast.Message, done wirin
 // HandleOutbox delivers a message from an outbox. Listeners work outside the transaction, so they may see a message
 // twice; the duplicate has the same ID.
 //
-// A failure counts as an attempt only if an answering listener ran the message, and neither said "not now" nor was
-// shutting down. If no listener has had the message, the error matches outbox.ErrNotNow, and the message waits in the
+// A failure uses up an attempt only if a listener's handler ran the message. A "not now" answer or a shutdown does not
+// use one up. If no listener received the message, the error matches outbox.ErrNotNow, and the message waits in the
 // sender's outbox.
 func (h *Hub) HandleOutbox(ctx context.Context, tx *outbox.Tx, om outbox.Message) error {
 	m := newMessage(ctx, api.Message{
