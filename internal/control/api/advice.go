@@ -26,8 +26,8 @@ type SeeReceipt struct{}
 // HandlerLog refers the caller to the handler's log on the named node.
 type HandlerLog string
 
-// MixUp is a hint that the sender of a message without a receiver may have confused subscribers with listeners. The
-// command line omits the hint, because it checks for that mistake itself. Programs get a statement of the rule instead.
+// MixUp is a hint that a message found no receiver because its sender may have confused subscribers with listeners. For
+// programs, the hint explains the difference. The command line omits it, because it checks for that mistake itself.
 type MixUp struct{}
 
 // CommandsOnly is advice that applies only to the command line. Other entry points omit it.

@@ -52,7 +52,8 @@ func goOption(o Option) string {
 	return "client." + capitalize(o.Name)
 }
 
-// goMethod returns the client's method for a command. Administrative commands have none, and keep their names.
+// goMethod returns the client's method for a command. For an administrative command, which has no method, it returns
+// the command line.
 func goMethod(c Command) string {
 	name, flags, _ := strings.Cut(string(c), " ")
 	switch {

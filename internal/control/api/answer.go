@@ -9,9 +9,10 @@ import (
 type Answer struct {
 	Verdict Verdict
 	Reply   []byte // the reply to a request, or the result of a stored job
-	Err     string // why the message was not handled; required for every Verdict but Finished, Skipped and Deferred
+	Err     string // why the message was not handled; optional only for Finished, Skipped and Deferred
 
-	ExitCode int           // with Err: exit code of a command that failed a request; Reply is then its output
+	// ExitCode is set, together with Err, if a handler command failed a request. Reply is then the command's output.
+	ExitCode int
 	Delay    time.Duration // with NotNow: delay before the next attempt; 0 lets the sender choose
 	NoResult bool          // Reply is not the job's result: the output was unusable, or the client sends no results
 	Oversize bool          // Err only reports that the reply was too large; never sent over the socket
@@ -24,8 +25,8 @@ const (
 	// Finished means that the handler has run. It failed if the answer has an Err.
 	Finished Verdict = iota
 
-	// Never and NotNow are failures that tell an outbox to give up, or to try again without counting an attempt.
-	// For other messages they are ordinary failures.
+	// Never and NotNow are failures that instruct an outbox. Never makes it give up, and NotNow makes it try again
+	// without counting an attempt. For messages that are not from an outbox, both are ordinary failures.
 	Never
 	NotNow
 

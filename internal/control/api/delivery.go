@@ -24,7 +24,8 @@ type Delivery struct {
 	Trace  bool // KindSend: measure the duration of each step
 	DryRun bool // with Trace: ping the receiver and check its listener, but deliver nothing
 
-	First Attempt // an attempt that a session has already started; if nil, Deliver makes the first
+	// First is the first attempt, if a session has already started it. If First is nil, Deliver starts one.
+	First Attempt
 
 	Put wiring.PutOptions // KindOutbox: set within the agent, never by a client
 }
@@ -43,8 +44,8 @@ type Result struct {
 	Published Published // KindPublish
 }
 
-// Check returns a fault if the receipt of a broadcast or publish reports a failure. Deliver leaves this check to its
-// caller, which shows the receipt whether or not it reports a failure.
+// Check returns a fault if the receipt of a broadcast or publish reports a failure. Deliver does not make this check,
+// so that its caller can show the receipt in either case.
 func (d Delivery) Check(r Result) error {
 	switch d.Kind {
 	case KindBroadcast:

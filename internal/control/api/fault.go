@@ -52,7 +52,7 @@ const (
 	CodeMethod       Code = "method_not_allowed" // gateway: the path does not support the method
 )
 
-// Fault.HTTPStatus can override a status in table with statusNoRetry.
+// table maps each code to an exit code and an HTTP status. Fault.HTTPStatus may return statusNoRetry instead.
 var table = map[Code]struct{ exit, http int }{
 	CodeInternal:      {1, http.StatusInternalServerError},
 	CodeUsage:         {1, http.StatusBadRequest},

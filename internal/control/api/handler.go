@@ -45,7 +45,7 @@ type HandlerCounts struct {
 	// These fields are reset when a message is handled successfully.
 	FailedInARow int       `json:"failed_in_a_row,omitempty"` // excludes stored jobs that can never be handled
 	NotNowInARow int       `json:"not_now_in_a_row,omitempty"`
-	FailingSince time.Time `json:"failing_since,omitzero"` // time of the first message in the two counts above
+	FailingSince time.Time `json:"failing_since,omitzero"` // time of the first failure or "not now" counted above
 	FewJobs      bool      `json:"few_jobs,omitempty"`     // FailedInARow counts only attempts of one or two stored group jobs
 
 	LastFailure   string    `json:"last_failure,omitempty"` // error of the latest message that failed or was postponed
