@@ -26,7 +26,7 @@ const (
 	oldMemberGrace = 2 * time.Minute
 
 	// A node sends at most maxDirectRate broadcasts per second, which an ordinary receiver can handle. With many
-	// receivers, maxDeliveryRate limits the work of the sender and of the homes.
+	// receivers, the rate is lowered to maxDeliveryRate deliveries per second, to protect the sender and the homes.
 	maxDirectRate   = 10_000
 	minDirectRate   = 20
 	maxDeliveryRate = 200_000
@@ -39,9 +39,10 @@ const (
 type directState struct {
 	mu      sync.Mutex
 	peers   *wiring.DirectPeers
-	version uint64    // the view version from which peers was built
-	built   time.Time // limits the cache's age, because oldMemberGrace can expire without a version change
-	budget  pace.Bucket
+	version uint64 // the view version from which peers was built
+	// built limits the cache's age, because oldMemberGrace can expire without a version change.
+	built  time.Time
+	budget pace.Bucket
 }
 
 func transportOf(peer *memberlist.Node) roster.BroadcastTransport {

@@ -98,7 +98,7 @@ func (d *delegate) NotifyMsg(msg []byte) { d.n.handleMsg(msg) }
 
 func (d *delegate) GetBroadcasts(overhead, limit int) [][]byte {
 	if !d.n.gate.IsOpen() || d.n.rounds.isDraining() {
-		// The node may have missed a revocation, or rounds.nextPacket will add the messages itself.
+		// Add no messages if the node may have missed a revocation, or if rounds.nextPacket will add them itself.
 		return nil
 	}
 	return d.n.gossip.next(overhead, limit)

@@ -58,7 +58,7 @@ func (in *inbox) attach(receive func(payload []byte), c *consumer) (detach func(
 	}
 	receiving.Go(func() {
 		for m, ok := c.next(ctx); ok; m, ok = c.next(ctx) {
-			// The gate is closed while this node may have missed a revocation, perhaps that of the sender.
+			// Wait while this node may have missed a revocation, because the sender may be revoked.
 			if n.gate.Await(ctx) != nil {
 				return
 			}

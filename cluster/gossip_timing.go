@@ -37,7 +37,7 @@ const (
 
 // forMemberlist returns the configuration for memberlist.Create. An interval of 0 disables the corresponding ticker.
 func (t *timing) forMemberlist() *memberlist.Config {
-	t.config.GossipInterval = 0             // the rounds type sends the gossip instead
+	t.config.GossipInterval = 0             // disable memberlist's gossip ticker; see rounds
 	if t.node.settings.Leaf == LeafAlways { // a leaf's memberlist never has peers
 		t.config.ProbeInterval = 0
 		t.config.PushPullInterval = 0
@@ -104,8 +104,8 @@ func (t *timing) watchLoad(onResume func()) {
 			n.quiet.Warn("this process is starved of CPU; gossip and failure detection are slowed down", "lag", lag.Round(time.Millisecond))
 		}
 		if lag > p.suspendThreshold {
-			// The host may have moved to another network. A suspend shorter than suspendThreshold plus one period can
-			// go undetected.
+			// Report the pause, because the host may have moved to another network. A suspend shorter than
+			// suspendThreshold plus one period can go undetected.
 			onResume()
 			n.count(&n.stats.Sleeps)
 			n.log.Warn("this process was paused, or the clock jumped", "for", lag.Round(time.Millisecond))
@@ -137,7 +137,9 @@ func (t *timing) tuneLocked() {
 			fanout++
 		}
 	case !t.hasProbersLocked(suspicion - 1):
-		unconfirmed = 1 // too few members can confirm, but memberlist also counts departed nodes and observers
+		// Do not wait for confirmations, because too few members can send them. memberlist cannot tell, because it also
+		// counts departed nodes and observers.
+		unconfirmed = 1
 	}
 	t.config.SuspicionMult = suspicion
 	t.config.SuspicionMaxTimeoutMult = unconfirmed
@@ -168,7 +170,7 @@ type tripSamples struct {
 func (t *timing) noteRoundTrip(key string, took time.Duration) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	// memberlist reads its clock after sending, so a fast answer can seem to precede the probe.
+	// Record at least 1 µs. memberlist reads its clock after sending, so a fast answer can seem to precede the probe.
 	all := append(t.trips[key].took, max(took, time.Microsecond))
 	t.trips[key] = tripSamples{slices.Delete(all, 0, max(0, len(all)-15)), time.Now()}
 }

@@ -269,7 +269,7 @@ func (j *joiner) prepare(seeds []string) ([]seed, error) {
 	if n.transport.Hidden.Swap(false) {
 		j.wakeRejoin()
 	}
-	j.node.view.noteChange() // shared states wait for the node to become visible
+	j.node.view.noteChange() // wake the shared states that wait for the node to become visible
 	return parsed, nil
 }
 
@@ -287,8 +287,8 @@ func (j *joiner) join(ctx context.Context, seeds []seed) (joined int, err error)
 	defer j.beginSeedJoin()()
 	errs, interrupted := j.catchUpAround(ctx, func() []error { return j.trySeeds(ctx, seeds, fallback) })
 	if slices.Contains(errs, nil) && n.conflicts.outranked() {
-		// The cluster knows a newer instance of this name. Check now whether it is running, so that the caller gets
-		// the error.
+		// The cluster knows a newer instance of this name. Check now whether that instance is running, so that Join can
+		// return ErrNameTaken.
 		if err := n.conflicts.resolveAll(ctx); errors.Is(err, ErrNameTaken) {
 			return 0, err
 		}
@@ -308,7 +308,7 @@ func (j *joiner) join(ctx context.Context, seeds []seed) (joined int, err error)
 			joined++
 			continue
 		}
-		// An interrupted attempt is not the seed's fault.
+		// Blame the seed only if the attempt was not interrupted.
 		if ctx.Err() == nil {
 			j.seeds.Failed(s, err)
 		}
