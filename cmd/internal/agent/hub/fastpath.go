@@ -56,7 +56,7 @@ func (h *Hub) Start(p *unicast.Pending, um *unicast.Message, b *flush.Batch) boo
 }
 
 // takesFastPath reports whether l may be given a message whose body the hub does not keep. A listener that runs
-// commands is excluded, because it can return a message unhandled, and the next listener would need the body.
+// commands is excluded, because it can return a message unhandled, and rerouting that message would need the body.
 func (l *listener) takesFastPath() bool {
 	return l.opts.Sink != nil && !l.opts.Paused && len(l.unsent) == 0
 }

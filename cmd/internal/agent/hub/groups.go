@@ -28,8 +28,8 @@ type pool struct {
 
 func (p *pool) resize() {
 	size := p.jobs
-	// Listeners that are reserved for an isolated job add no free slots, unless all are reserved. In that case the
-	// inbox holds back stored jobs, and the slots remain open to other messages.
+	// Listeners that are reserved for an isolated job add no free slots. If all are reserved, their slots do count, so
+	// that other messages still arrive; the inbox then holds back stored jobs.
 	hasUnreserved := slices.ContainsFunc(p.listeners, (*listener).isUnreserved)
 	for _, l := range p.listeners {
 		switch {
@@ -160,7 +160,7 @@ func (h *Hub) Hold(groups []string) (exit func(), _ error) {
 }
 
 // exitUnservedLocked leaves each of the groups that is no longer needed. An agent that is shutting down keeps its
-// groups, so that a broadcast to them reports it as missing.
+// groups, so that a group broadcast reports the agent as missing.
 func (h *Hub) exitUnservedLocked(groups []string) {
 	for _, group := range groups {
 		if h.state == running && !h.isNodeWide(group) && !h.isServedLocked(group) && !slices.Contains(h.held, group) {

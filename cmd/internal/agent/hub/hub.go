@@ -15,9 +15,10 @@ import (
 
 // Hub delivers an agent's messages to its listeners. All methods may be called concurrently.
 //
-// Each listener gets a sender's pushes in order and one at a time. It gets broadcasts in the same way, in one order for
-// all senders. Different listeners do not wait for each other. When a listener detaches, its unsent messages go to
-// another listener. Messages already sent to it fail without a result, because it may have acted on them.
+// Each listener gets a sender's pushes in order and one at a time. It also gets broadcasts one at a time, in a single
+// order across senders. Different listeners do not wait for each other. When a listener detaches, its unsent messages
+// go to another listener. Messages already sent to the detached listener fail without a result, because it may have
+// acted on them.
 //
 // The node is a member of its listeners' groups. A message to such a group goes only to the listeners that joined it.
 // If none is free, the message is rejected instead of queued, because another member may be free.
@@ -37,11 +38,12 @@ type Hub struct {
 	memory         *budget.Budget
 	index          listenerIndex
 	bySecret       map[string]*listener // listeners that can be resumed; see resume.go
-	orphans        map[string]string    // by job ID, the secret of a disconnected remote client that may still be running the job
-	isolated       map[string]*listener // by job ID, the listener that is reserved for the job; see isolation.go
-	output         output
-	held           []string // groups joined through Hold, once per call
-	patterns       []string // topic patterns of current and past listeners, most recent last
+	// orphans maps a job ID to the secret of a disconnected remote client that may still be running the job.
+	orphans  map[string]string
+	isolated map[string]*listener // by job ID, the listener that is reserved for the job; see isolation.go
+	output   output
+	held     []string // groups joined through Hold, once per call
+	patterns []string // topic patterns of current and past listeners, most recent last
 
 	arrivals    uint64         // counter for message.number
 	assignments uint64         // counter for listener.lastAssigned

@@ -61,7 +61,7 @@ type listener struct {
 	abandoned  map[string]*delivery // stored jobs in given that were told to stop, by message.lineage
 	bytes      int                  // size of unsent and given
 	answered   uint64               // total number of finished deliveries
-	isStalled  bool                 // a push timed out waiting for queue space, and no copy has been confirmed since
+	isStalled  bool                 // pushes do not wait for this listener; see Hub.awaitProgressLocked
 	isYielding bool                 // Listen has popped an event that may not have reached the Sink yet
 	overdue    overdueTimer
 	notes      []api.ListenerEvent // unsent cancellation and resume events

@@ -108,8 +108,8 @@ var ErrNotStarted = fmt.Errorf("%w: "+wiretext.NoFreeListener, unicast.ErrBusy)
 // because the node is closing.
 var errCancelled = fmt.Errorf("%w: the message was canceled before a listener received it", unicast.ErrBusy)
 
-// notStartedError returns the error that rejects m if no answering listener got it in time. The error lets a retry
-// with the same idempotency key be handled. A stored message gets the bare cause, because an outbox retries anyway.
+// notStartedError returns the error that rejects m if no answering listener got it in time. The error allows a retry
+// with the same idempotency key. A stored message gets the bare cause, because an outbox retries anyway.
 func (m *message) notStartedError(cause error) error {
 	cause = m.wait.Leave(cause)
 	switch {
@@ -140,7 +140,7 @@ func (m *message) tooLate() error {
 	return nil
 }
 
-// canGoElsewhere reports whether the sender of m would give it to another member of its group.
+// canGoElsewhere reports whether the sender would try another member of the group if m were rejected.
 func (m *message) canGoElsewhere() bool { return m.Group != "" && !m.acknowledged }
 
 // settleLocked sets the result of m. Hub.unlock notifies the sender.

@@ -13,7 +13,7 @@ func (h *Hub) offerToOutputLocked(m *message) {
 	only := []*listener{h.output.listener}
 	if l := nextFree(only, m); l != nil {
 		h.assignLocked(m, l)
-	} else if !h.enqueueLocked(m, only) { // a later message in its lane has already been printed
+	} else if !h.enqueueLocked(m, only) { // m is out of order: a later message in its lane has already been printed
 		h.settleLocked(m, result{err: h.noListenerLocked(h.audienceOfLocked(m.Group, m.Topic), m.Kind)})
 	}
 }

@@ -9,7 +9,8 @@ import (
 // detached listener. The wait is limited because a full queue blocks senders.
 const recoveryTimeout = time.Minute
 
-// maxEnded is how many detached listeners the hub remembers. Those with queued messages may exceed the limit.
+// maxEnded limits how many detached listeners the hub remembers. A listener with queued messages is kept even beyond
+// the limit.
 const maxEnded = 64
 
 // presence is a listener's availability. It determines which messages the listener gets, and which wait for it.
