@@ -20,7 +20,7 @@ const (
 	JobRetry  = "retry"  // fails with CodeRefused for a job that is done or cancelled
 )
 
-// States of a Job. An OutboxEntry that is not a dead letter has one of the first two.
+// States of a Job. OutboxEntry also uses StateDelayed and StateWaiting.
 const (
 	StateDelayed   = "delayed"
 	StateWaiting   = "waiting"

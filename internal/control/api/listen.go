@@ -32,17 +32,20 @@ type ListenOptions struct {
 	Timeout time.Duration
 
 	// These fields let a listener keep its stored jobs across a reconnect. They require Answer and a session.
-	Resume     string        // a secret that identifies the listener when it reconnects
-	Held       []string      // IDs of the jobs that the client still has; non-nil if it is reconnecting
-	ReturnTime time.Duration // how long jobs wait for a reconnect, unless the cause is ErrListenerCancelled
+	Resume string   // a secret that identifies the listener when it reconnects
+	Held   []string // IDs of the jobs that the client still has; non-nil if it is reconnecting
+	// ReturnTime is how long the listener's jobs wait for it to reconnect. They do not wait if the client canceled the
+	// listener (ErrListenerCancelled).
+	ReturnTime time.Duration
 
 	// Process identifies the client process, whose listeners all crash together. It is comparable, is nil if unknown,
 	// and is never sent over the socket.
 	Process any
 
-	// Sink, if set, may receive messages that would otherwise be yielded as events. It is never sent over the socket. A
-	// subscription that has a Sink, but neither Answer nor Groups, is a streaming subscription: only messages with a
-	// Seq are answered.
+	// Sink, if set, may receive messages that would otherwise be yielded as events. It is never sent over the socket.
+	//
+	// A subscription that has a Sink, but neither Answer nor Groups, is a streaming subscription. Its client answers
+	// only the messages that have a Seq.
 	Sink Sink
 }
 

@@ -42,8 +42,8 @@ type Option struct {
 	Header string // the HTTP header that replaces the query parameter at the gateway
 
 	long   string   // the flag's name, if it differs from Name
-	public []string // kinds of messages for which the gateway and sessions accept it
-	local  []string // additional kinds for which only commands accept it
+	public []string // kinds of messages for which the gateway and sessions accept the option
+	local  []string // additional kinds for which only commands accept the option
 	field  func(*SendOptions) any
 
 	// An empty or zero value normally counts as an omitted option. These fields define the exceptions for each Syntax.

@@ -63,8 +63,8 @@ func (t SendOptions) PastWarning() string {
 	return warning
 }
 
-// WithWarning returns s with an additional warning, which may be empty. The new warning comes first, because a
-// suggestion at the end of the text is removed for some callers.
+// WithWarning returns s with an additional warning, which may be empty. The new warning is prepended, so that any
+// suggestion stays at the end of the text, where it can be removed for some callers.
 func (s Stored) WithWarning(warning string) Stored {
 	if warning != "" && s.Warning != "" {
 		warning += "; "

@@ -8,10 +8,12 @@ const (
 	PathConnect = "/v1/connect"
 
 	// PathExpose streams a PortCall for each incoming connection to a port that a command exposes. The command answers
-	// at PathExpose/ID: it upgrades to UpgradePort, or sends ParamReason if it cannot connect to the exposed program.
+	// each call with a request to PathExpose/ID. That request upgrades to UpgradePort, or carries ParamReason if the
+	// command cannot connect to the exposed program.
 	PathExpose = "/v1/expose"
 
-	// UpgradePort is the protocol of tunnel.Lend. As with PathDial, it starts after the caller has sent one byte.
+	// UpgradePort is the protocol of tunnel.Lend. As with PathDial, the caller sends one byte before the protocol
+	// starts.
 	UpgradePort = "parley-port"
 
 	ParamReason = "reason"
