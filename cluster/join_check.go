@@ -34,18 +34,20 @@ func (j *joiner) joinAtMember(ctx context.Context, addr netip.AddrPort, dialsBac
 func (j *joiner) joinChecked(ctx context.Context, seed netip.AddrPort, dialsBack bool) error {
 	n := j.node
 	report, err := n.reachability.examine(ctx, seed)
-	if errors.Is(err, ErrHungUp) && !dialsBack { // an earlier release closes the connection on a check, but so does an overloaded seed
+	// Join without the check, because an earlier release closes the connection on it. If dialsBack is set, the seed is
+	// merely overloaded.
+	if errors.Is(err, ErrHungUp) && !dialsBack {
 		return j.joinUnchecked(ctx, seed)
 	}
-	mlnet.Restart(ctx) // on a high-latency link, the checks may have used most of the timeout
+	mlnet.Restart(ctx) // restart the timeout, because on a high-latency link the checks may have used most of it
 	// A node cannot test its own reachability, so ignore a report from a seed with this node's name. The state exchange
 	// below shows whether that seed is this instance.
 	if err == nil && (report.Member != n.name || n.settings.Observer) {
 		err = n.reachability.applyFirstReport(ctx, report)
 	}
 	if context.Cause(ctx) == errOutrun && !permanent(err) {
-		// Another seed admitted this node first, and may have skipped the check, for example because it runs on the
-		// same host.
+		// Complete the check in the background. Another seed admitted this node first and may have skipped the check,
+		// for example because both run on one host.
 		n.reachability.finishFirstCheck()
 	}
 	if err != nil || n.isLeaf() {

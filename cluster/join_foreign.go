@@ -43,7 +43,7 @@ func (j *joiner) joinTarget(ctx context.Context, t redial.Target) error {
 	result, err := j.query(ctx, t.Addr, false)
 	switch {
 	case errors.Is(err, ErrHungUp):
-		// The earliest releases close the connection on a query.
+		// Join without the check, because the earliest releases close the connection on a query.
 	case err != nil:
 		return err
 	case j.isForeign(t, result):
@@ -261,7 +261,8 @@ func (j *joiner) answerQuery(conn *control.Conn, q wire.Query) error {
 		}
 	}
 	n.mu.RLock()
-	view.KnowsAsker = j.knowsLocked(q.Asker) && !(isJoining && len(j.formerPeers) > 0) // noticeMove may be about to forget the asker
+	// During a join, report the asker as unknown, because noticeMove may be about to forget it.
+	view.KnowsAsker = j.knowsLocked(q.Asker) && !(isJoining && len(j.formerPeers) > 0)
 	isMoving := j.mayBeMovingToLocked(q.Asker)
 	n.mu.RUnlock()
 	var departed []wire.Departed

@@ -74,7 +74,8 @@ func (n *Node) introduce(ctx context.Context) {
 		}
 		for _, r := range members {
 			if _, answered := receipts.Ack(r.Key); answered && time.Since(fetched) > interval/2 {
-				// Two new nodes with short seals reject each other's records until one has fetched the other's certificate.
+				// Fetch missing certificates, because two new nodes with short seals reject each other's records until
+				// one has the other's certificate.
 				if addr := n.dialer.Addr(r); n.verifier.fetchCertificates(ctx, addr, fetched) {
 					n.joiner.requestExchange(addr)
 				}
@@ -91,7 +92,8 @@ func (n *Node) introduce(ctx context.Context) {
 			if len(pending()) == 0 || !backoff.Sleep(ctx) {
 				return
 			}
-			// While other nodes keep joining, the lists cannot agree, and retransmissions would only slow a mass start.
+			// Delay retransmissions while other nodes keep joining. The lists cannot agree yet, and the traffic would
+			// slow a mass start.
 			isGrowing, size = n.view.gossiping() > size, n.view.gossiping()
 		}
 	}
