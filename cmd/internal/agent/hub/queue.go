@@ -22,8 +22,8 @@ type laneKey struct {
 
 func (k laneKey) isOrdered() bool { return k.kind != "" }
 
-// A queue holds the messages that wait for one listener. A message waits in the queues of all listeners that could
-// take it, and leaves them all when one listener does.
+// A queue holds the messages that wait for one listener. A message waits in the queues of all listeners that could take
+// it, and is removed from all of them when one listener takes it.
 type queue struct {
 	lanes  map[laneKey]*list.List // non-empty lists of *message, oldest first
 	len    int
@@ -99,8 +99,8 @@ func (q *queue) isNextInLane(m *message) bool {
 	return !m.lane.isOrdered() || !q.busy[m.lane] && !q.hasOvertaken(m)
 }
 
-// hasOvertaken reports whether the listener has already had a later message in m's lane. That can happen when another
-// listener has returned m.
+// hasOvertaken reports whether the listener has already received a later message in m's lane. This can happen when
+// another listener returns m unhandled.
 func (q *queue) hasOvertaken(m *message) bool {
 	return m.lane.isOrdered() && q.latest[m.lane] > m.number
 }

@@ -19,17 +19,19 @@ import (
 //     holds, and the hub prefers that listener for them. This takes no job away from another listener, so it needs no
 //     secret.
 
-// reconnectWindow is how long the hub waits for other clients after the first one has reconnected. A client's backoff
-// is at most a second.
+// reconnectWindow is how long the hub waits for other clients after the first one has reconnected. It exceeds a
+// client's maximum backoff of one second.
 const reconnectWindow = 2 * time.Second
 
 // maxOrphans bounds Hub.orphans. Beyond it, an arbitrary entry is dropped.
 const maxOrphans = 4096
 
 type resumption struct {
-	expected          map[string]bool // IDs of the jobs that its client holds and that have not been redelivered yet
-	reconnectDeadline time.Time       // end of reconnectWindow; set only for a reconnected client whose earlier listener is unknown
-	release           *time.Timer     // fails the jobs held for a disconnected client; nil if there are none
+	expected map[string]bool // IDs of the jobs that its client holds and that have not been redelivered yet
+	// reconnectDeadline is when reconnectWindow expires. It is set only if the client reconnected and the hub does not
+	// know its earlier listener.
+	reconnectDeadline time.Time
+	release           *time.Timer // fails the jobs held for a disconnected client; nil if there are none
 }
 
 // lose detaches a listener whose connection broke. It may hold the listener's stored jobs until the client reconnects.
@@ -115,7 +117,7 @@ func (h *Hub) resumeLocked(l *listener) {
 		for _, seq := range slices.Sorted(maps.Values(latest)) {
 			h.handOverLocked(old.given[seq], l)
 		}
-		h.detachLocked(old) // a client may know of a broken connection before the agent does
+		h.detachLocked(old) // old may still be attached if the client noticed the broken connection first
 		h.releaseJobsLocked(old, errListenerGone)
 	} else if l.opts.Held != nil {
 		l.reconnectDeadline = time.Now().Add(reconnectWindow)

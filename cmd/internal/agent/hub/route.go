@@ -53,7 +53,7 @@ func (h *Hub) routeLocked(m *message) {
 	case decider == byHandlers && (m.canGoElsewhere() || a.find(m.fits) == nil):
 		h.settleLocked(m, result{err: errNoSlot})
 	case m.claim == forHandlers && h.enqueueLocked(m, a.listeners):
-		// m waits for a slot, or for its handler to return.
+		// m waits for a slot, or for its handler to become available again.
 	case decider == byPrinters, m.claim == unclaimed && m.unconfirmed > 0:
 		h.offerToPrintersLocked(m, a)
 	case decider == byAgent:

@@ -129,7 +129,7 @@ func (s *subscriber) awaitHandled(ctx context.Context) {
 	s.stream.marks = append(s.stream.marks, last)
 	s.mu.Unlock()
 	if !s.emit(ctx, api.ListenerEvent{Type: api.ListenerMark, Seq: last.seq}) {
-		s.answer(last.seq, api.Answer{}) // otherwise the mark would occupy the window forever
+		s.answer(last.seq, api.Answer{}) // release the unsent mark, or it would occupy the window forever
 		return
 	}
 	for {

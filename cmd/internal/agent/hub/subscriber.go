@@ -33,7 +33,7 @@ type subscriber struct {
 	proven     bool
 	opts       api.ListenOptions
 	events     chan api.ListenerEvent
-	announced  chan struct{}  // closed when the client has the first event
+	announced  chan struct{}  // closed once the ListenerAttached event has been sent
 	dismissed  chan struct{}  // closed when the client's drain has timed out
 	changed    await.Notifier // notified after a report, after retireLocked, and when a mark is answered
 	stream     stream
@@ -128,7 +128,7 @@ func (h *Hub) newSubscriber(ctx context.Context, opts api.ListenOptions) (s *sub
 	if isStream(opts) {
 		handle, options = s.handleStreamed, append(options, s.streamOptions(h.pubsub)...)
 	}
-	s.mu.Lock() // a handler may run before Subscribe returns
+	s.mu.Lock() // keeps a handler from running before s.sub is set
 	defer s.mu.Unlock()
 	s.sub, err = h.pubsub.Subscribe(opts.Topics[0], handle, options...)
 	if err != nil {
@@ -171,7 +171,7 @@ func (s *subscriber) notifyLagged(stopping context.Context, missed int) {
 	}
 	brief, cancel := context.WithTimeout(s.ctx, lastNoticeTimeout)
 	defer cancel()
-	if !s.emit(brief, ev) { // report them with the subscription's final events instead
+	if !s.emit(brief, ev) { // report the missed messages with the subscription's final events instead
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		s.missed += missed
@@ -218,8 +218,8 @@ func (s *subscriber) fill(msg *api.Message, m *pubsub.Message) {
 	msg.Topic, msg.Headers, msg.Body = m.Topic, m.Headers, m.Body
 }
 
-// handle gives a message to the client and waits for its answer. If the client returns the message, it goes to
-// another member of the group. Without a group, handle offers it again, which preserves the order.
+// handle gives a message to the client and waits for its answer. A message that the client returns unhandled goes to
+// another member of the group. Without a group, handle offers it to the same client again, to preserve the order.
 func (s *subscriber) handle(ctx context.Context, m pubsub.Message) error {
 	for id := fmt.Sprint(s.listenerID[:8], "-", s.messages.Add(1)); ; {
 		if err := s.awaitSlot(ctx); err != nil {
@@ -235,8 +235,8 @@ func (s *subscriber) handle(ctx context.Context, m pubsub.Message) error {
 	}
 }
 
-// awaitSlot waits until the client has a free slot. It returns immediately for a group subscription, which pubsub
-// already limits. A subscription that is closing does not wait for a command that is down.
+// awaitSlot waits until the client has a free slot. It returns immediately for a group subscription, whose concurrency
+// pubsub already limits. It fails if the subscription is closing while the command is down.
 func (s *subscriber) awaitSlot(ctx context.Context) error {
 	stopping, stopped := s.stopping, false
 	for {

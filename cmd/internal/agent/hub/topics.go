@@ -143,8 +143,8 @@ func (h *Hub) noListenerLocked(a *audience, kind string) *NoListenerError {
 	return e
 }
 
-// cannotRun returns the rejection detail for a handler that cannot run. It points to the status report instead of
-// quoting the error, because the policy controls who may read the report.
+// cannotRun returns the rejection detail for a handler that cannot run. The sender may not be allowed to see the
+// handler's error, so the detail only points to the status report, which the policy protects.
 func (h *Hub) cannotRun() string {
 	return " " + wiretext.HandlerCannotRun + `, see "parley info ` + h.node + `")`
 }
