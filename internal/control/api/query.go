@@ -32,7 +32,7 @@ type Query struct {
 	Body        []byte
 
 	Timeout  time.Duration // for each node, and for finding the audience
-	Parallel int           // concurrent requests; 0 means fanout.DefaultParallel and no fanout.Watcher
+	Parallel int           // concurrent requests; 0 means fanout.DefaultParallel, and disables fanout.Watcher
 	FailFast bool          // start no further request after a failure
 
 	// OnWatch, if not nil, reports on nodes whose outcome is unknown. It is called with protocol.QueryRunning when the
@@ -61,14 +61,14 @@ func (t SendOptions) ForAudience() SendOptions {
 // Audience lists the nodes that a query addresses. It is never empty.
 type Audience struct {
 	Nodes     []string           `json:"nodes,omitempty"`     // nodes to send to, in this order
-	Unreached map[string]Failure `json:"unreached,omitempty"` // nodes to report as failed without sending
+	Unreached map[string]Failure `json:"unreached,omitempty"` // nodes that are reported as failed without a request
 	Ignored   []string           `json:"ignored,omitempty"`   // nodes that are down and omitted from the query
 }
 
 func (a Audience) Size() int { return len(a.Nodes) + len(a.Unreached) }
 
-// IncludingDown returns a copy of a with the members that are down moved from Unreached to Nodes, for a query that
-// waits for each node. They come first, so that a rolling restart does not start while a member is missing.
+// IncludingDown returns a copy of a for a query that waits for each node. It moves the members that are down from
+// Unreached to the front of Nodes, so that a rolling restart does not start while a member is missing.
 func (a Audience) IncludingDown() Audience {
 	unreached := Missed(a.Unreached, true)
 	var down []string
@@ -206,7 +206,8 @@ func faultAt(node string, err error) *Fault {
 	if !ok {
 		return Failed(CodeInternal, Unknown, requestTo(node), err.Error(), Advice{}, err)
 	}
-	if f.Outcome == "" { // the agent rejected the call itself, as it does while it is joining
+	// The agent rejected the call before sending anything, as it does while it is joining.
+	if f.Outcome == "" {
 		refused := *f
 		refused.Outcome = NotDelivered
 		return &refused

@@ -75,7 +75,7 @@ func PartialView(op string, unreached map[string]Failure, failed, known int) *Fa
 // isDown reports whether an unreached member has failed or left.
 func (f Failure) isDown() bool { return f.Code != CodeNoReply }
 
-// A reliable broadcast that no handler confirmed always fails the check.
+// check returns a fault if the broadcast missed a member, or if it was reliable and no handler confirmed it.
 func (r Receipt) check(to SendOptions) error {
 	unreached := Missed(r.Unreached, to.Alive)
 	missed := len(r.Failed) + len(unreached)

@@ -32,8 +32,10 @@ type Miss struct {
 // Nearby lists the receivers that a Miss may have been meant for. It is based on a sample of the nodes, so an empty
 // field proves nothing.
 type Nearby struct {
-	Subscriber     Subscription `json:"subscriber,omitzero"`         // a subscriber to the topic
-	InPlaceOfGroup bool         `json:"in_place_of_group,omitempty"` // the group has no members, but Subscriber's subscription group has the same name
-	Listener       string       `json:"listener,omitempty"`          // for a publish: a node that listens to the topic
-	Topics         []string     `json:"topics,omitempty"`            // topics that the group's members listen to
+	Subscriber Subscription `json:"subscriber,omitzero"` // a subscriber to the topic
+	// InPlaceOfGroup means that the addressed group has no members, and that Subscriber is in a subscription group of
+	// that name.
+	InPlaceOfGroup bool     `json:"in_place_of_group,omitempty"`
+	Listener       string   `json:"listener,omitempty"` // for a publish: a node that listens to the topic
+	Topics         []string `json:"topics,omitempty"`   // topics that the group's members listen to
 }

@@ -70,9 +70,10 @@ type Member struct {
 	Self     bool              `json:"self,omitempty"`  // the node that answered the call
 	Stale    bool              `json:"stale,omitempty"` // the node has changed its services since they were fetched
 	Leaf     bool              `json:"leaf,omitempty"`  // it cannot be dialed at Addr, and is reached through its homes
-	Homes    []string          `json:"homes,omitempty"` // a leaf's homes; a Self leaf without homes has only a partial member list
-	Away     bool              `json:"away,omitempty"`  // a failed leaf whose certificate is valid
-	Route    display.Route     `json:"way,omitzero"`    // route of the answering node's latest connection to this member
+	// Homes lists a leaf's homes. If the answering node is a leaf without homes, its member list is incomplete.
+	Homes []string      `json:"homes,omitempty"`
+	Away  bool          `json:"away,omitempty"` // a failed leaf whose certificate is valid
+	Route display.Route `json:"way,omitzero"`   // route of the answering node's latest connection to this member
 }
 
 type Pong struct {

@@ -56,8 +56,8 @@ const (
 	PathTraceOwner  = PathTrace + "/owner"
 	PathDryRunOwner = PathDryRun + "/owner"
 
-	// PathDial connects the caller to a node's service. PathAccept hands the caller the connections that arrive at the
-	// gossip port for the caller's port.
+	// PathDial connects the caller to a node's service. PathAccept hands over the connections that arrive at the gossip
+	// port but are meant for a port on which the caller listens.
 	//
 	// Both respond with 101 and one of the Upgrade protocols below, or with 200 if the caller should proceed without
 	// the agent. After 101, the agent waits for one byte from the caller, so that the caller's HTTP reader cannot

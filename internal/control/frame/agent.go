@@ -42,7 +42,7 @@ type FromAgent struct {
 
 	WindowFull bool `json:"window_full,omitempty"` // fault: the call was not started, and can be sent again later
 
-	Warning string `json:"warning,omitempty"` // attached, and with Sync
+	Warning string `json:"warning,omitempty"` // attached, and any frame that has a Sync field
 	Seq     uint64 `json:"seq,omitempty"`     // message, cancel, mark, entry
 	Reason  string `json:"reason,omitempty"`  // cancel
 	Lost    int    `json:"lost,omitempty"`    // lagged

@@ -37,7 +37,7 @@ type FromClient struct {
 	Results   bool   // hello: an answer without a body is an empty result
 	Outputs   bool   // hello: a request's fault may have a body, the output of the failed command
 	Goodbye   bool   // hello: the agent sends TypeGoodbye at the end of a graceful shutdown
-	Unordered bool   // hello: pushes, publishes and stored messages that are calls may be reordered
+	Unordered bool   // hello: the agent may reorder pushes, publishes and stored messages that have a Ref
 	Language  string // hello: the client library for which advice is worded
 
 	Kind string // flush: limits the flush to publishes, or to the pushes to Node
@@ -86,7 +86,8 @@ func (f *FromClient) Append(b []byte) []byte {
 	for _, field := range layout.fields {
 		b = appendField(b, field.name, field.in(f))
 	}
-	if (f.IsMessage() || f.Type == TypeAudience) && f.Topic == "" { // omitting the field would select the default topic
+	// Write an empty topic explicitly, because omitting the field would select the default topic.
+	if (f.IsMessage() || f.Type == TypeAudience) && f.Topic == "" {
 		b = append(b, `,"topic":""`...)
 	}
 	if !layout.hasBody || len(f.Body) == 0 {
