@@ -106,7 +106,8 @@ func (j *joiner) retry(ctx context.Context) redial.Round {
 	needsSeed := j.needsSeed(c)
 	j.resolveDueSeeds(ctx, needsSeed)
 	j.updateTargets()
-	if n.identity != nil && j.dialedIdentity != n.identity.Changed() { // for example, after "parley ca sync"
+	// After an identity change, such as "parley ca sync", retry the addresses that seemed to belong to another CA.
+	if n.identity != nil && j.dialedIdentity != n.identity.Changed() {
 		j.dialedIdentity = n.identity.Changed()
 		j.targets.RetryForeign()
 	}

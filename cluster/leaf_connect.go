@@ -149,10 +149,11 @@ func (h *homes) endAttempt(a *homeAttempt, err error) {
 		t.err = err
 	}
 	online := h.isOnlineLocked()
-	isSpare := a.isSpare && online // if the leaf is offline, its own network may have caused the failure
+	// Use the longer backoff only if the leaf is still online. Otherwise, its own network may have caused the failure.
+	isSpare := a.isSpare && online
 	switch result {
 	case attemptAccepted, attemptAbandoned:
-		t.next = time.Now().Add(attemptGap) // in case the home closes the connection immediately
+		t.next = time.Now().Add(attemptGap) // avoids a tight loop if the home closes the connection immediately
 	case attemptRejected, attemptRefused:
 		t.begun = time.Time{}
 		h.backOffLocked(t, isSpare)
@@ -279,8 +280,7 @@ func (h *homes) connect(ctx context.Context, via mlnet.DialFunc, addr netip.Addr
 	n.presence.addConnLocked(hc)
 	h.sendRecordToLocked(hc)
 	if !h.updateHomeListLocked(keepLostHomes) {
-		// The leaf has reconnected to a home that is still in its HomeList. The home needs the list on every
-		// connection.
+		// The HomeList is unchanged, but send it anyway, because the home needs it on every connection.
 		hc.conn.Send(wire.FrameHomeList, n.selfLocked().HomeList.Append(nil))
 	}
 	hc.conn.Send(wire.FrameFollow, n.presence.followLocked(hc).Append(nil))
@@ -304,7 +304,8 @@ func (h *homes) noteKey(id string) {
 // is therefore compared only while no other home is responsive.
 func (h *homes) detectMoveLocked(hc *homeConn) {
 	before, known := h.sources[hc.name]
-	mayRemain := func(old connSource) bool { // the dialer may use either IP family for a home
+	// A change of IP family alone is not a move, because the dialer may use either family for a home.
+	mayRemain := func(old connSource) bool {
 		return old.isLike(hc.source) || old.local.Is4() != hc.source.local.Is4() && h.node.reachability.isOfHost(old.local)
 	}
 	var moved bool
@@ -383,7 +384,7 @@ func (h *homes) dropConnLocked(hc *homeConn) {
 	}
 	h.node.presence.dropConnLocked(hc)
 	h.node.presence.noteChange()
-	h.checkLocked() // the same problem may affect the other homes
+	h.checkLocked() // check the other homes, which may have the same problem
 	h.wake()
 }
 
