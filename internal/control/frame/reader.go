@@ -20,9 +20,10 @@ const (
 // SmallFrame is the buffer size, in bytes, that a Reader may always use, regardless of its Gate.
 const SmallFrame = 32 << 10
 
-// A Gate limits a Reader's memory, and is called before each read. has is the number of bytes buffered for the current
-// line or raw body, and most is the maximum that it could need. The Gate returns how many bytes the Reader may buffer,
-// which must exceed has. It may block, and any error stops the Reader.
+// A Gate limits a Reader's memory, and is called before each read. Its argument has is the number of bytes buffered for
+// the current line or raw body, and most is the largest size that the line or body could reach. The Gate returns how
+// many bytes the Reader may buffer, which must be greater than has. A Gate may block, and an error from it stops the
+// Reader.
 type Gate func(has, most int) (allowed int, err error)
 
 // LineNeeds returns the "most" argument of a Gate for a line of at least n bytes.

@@ -103,7 +103,7 @@ func (s *scanner) scanInto(into any) (ok bool) {
 	case *string: // not interned, because unique values such as keys would evict the recurring strings
 		text, ok := s.quoted()
 		*v = string(text)
-		return ok && len(text) > 0 && isPlainText(text) // an empty string may be invalid
+		return ok && len(text) > 0 && isPlainText(text) // an empty string may be invalid, so leave it to parse
 	case *time.Duration:
 		*v, ok = s.duration()
 	case *codec.Headers:

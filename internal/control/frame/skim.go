@@ -82,7 +82,7 @@ func (s *skimmer) endMember() {
 	name := bytes.Trim(key, `"`)
 	i := slices.IndexFunc(skimmedFields, func(field string) bool { return field == string(name) })
 	switch {
-	case bytes.Contains(key, []byte(`\u00`)): // an escaped key might spell "size"
+	case bytes.Contains(key, []byte(`\u00`)): // give up, because an escaped key might spell "size"
 		s.state = skimLost
 	case i >= 0:
 		s.given[skimmedFields[i]] = append(s.given[skimmedFields[i]][:0], value...)
@@ -90,8 +90,8 @@ func (s *skimmer) endMember() {
 	s.member = s.member[:0]
 }
 
-// reject is the substitute for parse on a skimmed line. It sets the fields of f that could be read, and returns why as
-// the error.
+// reject takes the place of parse for a skimmed line. It sets the fields of f that could be read, and returns the fault
+// why.
 func (s *skimmer) reject(f *FromClient, why *api.Fault) (size int64, err error) {
 	*f = FromClient{}
 	if s.state != skimAfter {

@@ -9,8 +9,8 @@ import (
 	"time"
 )
 
-// Dialer returns a function that connects to the socket at path. It follows a socket that
-// has moved because a logout removed its directory.
+// Dialer returns a function that connects to the socket at path. If a logout has removed the socket's directory, the
+// function tries the fallback path to which the agent then moves.
 func Dialer(path string) func(context.Context) (net.Conn, error) {
 	spare := sparePath(path)
 	return func(ctx context.Context) (net.Conn, error) {
@@ -30,7 +30,7 @@ const probeTime = time.Second
 
 func Live(path string) bool {
 	err := probe(path)
-	// A full backlog means that the process is alive, but may be suspended.
+	// EAGAIN or a timeout means a full backlog: the process is alive, although it may be suspended.
 	return err == nil || errors.Is(err, syscall.EAGAIN) || isTimeout(err)
 }
 
