@@ -22,7 +22,7 @@ func (a *Agent) Keys(ctx context.Context, change api.KeyChange) (r api.KeyReport
 	if err != nil {
 		return r, err
 	}
-	if change.Do != api.KeysList && a.tracker().IsCutOff() { // nodes that this leaf cannot look up would miss the change
+	if change.Do != api.KeysList && a.tracker().IsCutOff() { // refuse, because nodes that this leaf cannot look up would miss the change
 		return r, api.Explain(api.CodeNodeFailed, "", "keys "+change.Do+" failed: "+whyCutOff, adviseCutOff(), nil)
 	}
 	var nodes rekey.Report
@@ -41,7 +41,7 @@ func (a *Agent) Keys(ctx context.Context, change api.KeyChange) (r api.KeyReport
 		return r, api.NewFault(api.CodeUsage, "", "the key operations are list, add, use, remove and rotate, not "+display.Word(change.Do), nil)
 	}
 	hasCharter := senderOf(a.Cluster).hasCharter
-	if err != nil && hasCharter { // the error explains how keys are replaced under a charter
+	if err != nil && hasCharter { // add no advice: err explains how a charter replaces keys
 		return r, api.NewFault(api.CodeUsage, "", "keys "+change.Do+" failed: "+err.Error(), err)
 	}
 	if err != nil {
@@ -60,7 +60,8 @@ func (a *Agent) Keys(ctx context.Context, change api.KeyChange) (r api.KeyReport
 		}
 	}
 	slices.SortFunc(r.Nodes, func(a, b api.NodeKeys) int { return strings.Compare(a.Node, b.Node) })
-	if !hasCharter { // a charter delivers the key and the revocations together
+	// A charter needs no warnings, because it delivers the key and the revocations together.
+	if !hasCharter {
 		r.Warnings = revocationWarnings(nodes.Revocations(), r.Nodes)
 	}
 	return r, nil

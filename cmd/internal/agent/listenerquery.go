@@ -58,7 +58,7 @@ const (
 	maxRoutes       = 4096
 )
 
-// answerQuery reveals only topics that the policy allows the peer to use.
+// answerQuery answers a listener query. It reveals only topics that the policy allows the peer to use.
 func (a *Agent) answerQuery(ctx context.Context, from string, body []byte) ([]byte, error) {
 	kind, topic, group, ok := parseQuery(body)
 	if !ok || !a.Mail.Allows(ctx, kind, topic) {
@@ -167,9 +167,9 @@ func (n *Node) queryListener(ctx context.Context, kind string, to api.SendOption
 	return nil
 }
 
-// retryUntilListening calls call. If to.Wait is set and the call finds no listener, an empty group or a node that is
-// shutting down, it waits for a listener and retries. The retries may use three quarters of ctx's timeout or of the
-// message's TTL, whichever is shorter, measured from begun. After that, it returns the last rejection.
+// retryUntilListening runs call. If to.Wait is set, it also waits and retries when there is no listener, the group is
+// empty or the node is shutting down. The retries may use three quarters of ctx's timeout or of the message's TTL,
+// whichever is shorter, measured from begun. After that, it returns the last rejection.
 func (n *Node) retryUntilListening(ctx context.Context, kind string, to api.SendOptions, begun time.Time, call func(api.SendOptions) error) error {
 	if !to.Wait {
 		return call(to)

@@ -29,7 +29,8 @@ const (
 type holds struct {
 	mu    await.Mutex        // held while writing to the map, so that entries stay consistent with byKey
 	byKey map[string][]*hold // oldest first; never empty
-	stale map[string]bool    // keys that could not be updated after a release; non-nil while rewriteStale is scheduled
+	// stale lists the keys that could not be updated after a release. It is non-nil while rewriteStale is scheduled.
+	stale map[string]bool
 }
 
 // A hold is one claim on a key.
@@ -40,8 +41,7 @@ type hold struct {
 
 func isFromSet(h *hold) bool { return h.fromSet }
 
-// Hold sets a key until release is called, which must happen exactly once. After that, the key remains only if it has
-// other holds.
+// Hold sets a key until release is called. Call release exactly once. The key then remains only if it has other holds.
 func (m *Map) Hold(key string, value []byte) (release func(), err error) {
 	if !m.spec.Owned {
 		return nil, fault(api.CodeUsage, "cannot hold a key in the map %s, because the key would remain if the agent were killed; use an owned map, which the agents share with --map NAME:owned", m.spec)
@@ -122,7 +122,7 @@ func (m *Map) deleteOwned(key string) error {
 	m.holds.mu.Lock()
 	defer m.holds.mu.Unlock()
 	all := m.holds.byKey[key]
-	if len(all) == 0 { // Delete's error identifies the node that owns the key, if any
+	if len(all) == 0 { // call Delete anyway, because its error names any node that owns the key
 		return m.explain("delete", key, m.shared.Delete(key))
 	}
 	i := slices.IndexFunc(all, isFromSet)

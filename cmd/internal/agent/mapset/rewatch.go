@@ -40,7 +40,7 @@ func (m *Map) WatchAgain(ctx context.Context, prefix string, grace time.Duration
 		// marker.
 		for e, err := range m.Watch(ctx, prefix) {
 			if e.Ready {
-				for key := range early { // deleted between the two watches
+				for key := range early { // report the keys that were deleted between the two watches
 					if !yield(api.MapEntry{Key: key}, nil) {
 						return
 					}
@@ -59,7 +59,7 @@ func (m *Map) WatchAgain(ctx context.Context, prefix string, grace time.Duration
 
 // hasSettled reports whether a key that the replica lacks can be considered deleted.
 func (m *Map) hasSettled(grace time.Duration) bool {
-	missesSeeds := m.set.missesSeeds() // read first, so that a concurrent join shows in the state
+	missesSeeds := m.set.missesSeeds() // read before state, so that state reflects a concurrent join
 	state := m.stateNow().Sync
 	switch {
 	case state == api.SyncCaughtUp:

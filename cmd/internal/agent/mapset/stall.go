@@ -9,7 +9,8 @@ import (
 
 const (
 	// stallTimeout is how long a list or watch may wait for a slow client before its snapshot counts toward
-	// maxStalledBytes. A snapshot initially shares memory with the map, and diverges only as the map changes.
+	// maxStalledBytes. A short wait costs little, because the snapshot shares memory with the map until the map
+	// changes.
 	stallTimeout = 5 * time.Second
 
 	// stallOverhead is added to each stalled client's charge. It covers the value being sent and a small map's queue of
@@ -20,9 +21,9 @@ const (
 	maxStalledBytes = 128 << 20
 )
 
-// AwaitClient calls wait, which blocks until a slow client of List or Watch catches up, and returns its error. If the
-// wait exceeds stallTimeout and the memory for stalled clients is exhausted, it fails with api.CodeBusy, and the
-// caller must stop iterating.
+// AwaitClient calls wait, which blocks until a slow client of List or Watch catches up, and returns wait's error. If
+// the wait exceeds stallTimeout and the memory for stalled clients is exhausted, AwaitClient fails with api.CodeBusy.
+// The caller must then stop iterating.
 func (m *Map) AwaitClient(ctx context.Context, wait func(context.Context) error) error {
 	free, cancel := context.WithTimeout(ctx, stallTimeout)
 	defer cancel()
