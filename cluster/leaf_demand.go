@@ -238,7 +238,7 @@ func (d *demand) homeConnectedLocked(hc *homeConn) {
 	all := wire.Want{Number: d.number, Add: slices.Collect(maps.Keys(d.wants))}
 	hc.conn.Send(wire.FrameWant, all.Append(nil))
 	d.mu.Unlock()
-	d.pruneLocked() // this node may have been a member until now
+	d.pruneLocked() // drop unselected leaves, which this node tracked if it was a member until now
 }
 
 // Node.mu is held.
@@ -249,7 +249,8 @@ func (d *demand) homeDroppedLocked(hc *homeConn) {
 	d.mu.Unlock()
 	d.node.homes.lostAt = time.Now()
 	if !wasSelective {
-		d.pruneLocked() // drop unselected leaves from an older home, or they would appear to fail
+		// A home of an older release sent all leaves. Drop the unselected ones, or they would appear to fail.
+		d.pruneLocked()
 	}
 	await.Signal(d.wake)
 }

@@ -39,7 +39,7 @@ func (d *demand) gapLocked(target string, isAnswered bool) *LookupError {
 	case isHomeless && !isAnswered && time.Since(n.homes.lostAt) <= n.presence.grace():
 		// The leaf has just started or is changing homes, so the reader should wait for the next home.
 	case isHomeless || n.homes.isFormerLeafLocked():
-		// An earlier answer does not help, because it omits the nodes that have joined since.
+		// Fail even if a home answered earlier, because that answer omits the nodes that have joined since.
 		return &LookupError{Node: target, NoHome: true, Refusal: n.refusalIfAloneLocked(), Err: unansweredError{noHome: true}}
 	case isAnswered && n.settings.Observer && !n.selfLocked().Leaf:
 		return n.observerGapLocked(target)
@@ -140,7 +140,8 @@ func (d *demand) settleLocked() (isWaiting bool) {
 // counts as the answer to every selector. Node.mu is held.
 func (d *demand) noteListedLocked() {
 	d.settleLocked()
-	d.node.view.noteChange() // for the readers that wait only for the list
+	// Wake callers that are waiting for the member list rather than for a selector's answer.
+	d.node.view.noteChange()
 	await.Signal(d.wake)
 }
 

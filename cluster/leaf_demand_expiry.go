@@ -48,7 +48,8 @@ func (d *demand) review() (delay time.Duration, ok bool) {
 	defer n.mu.Unlock()
 	isWaiting := d.settleLocked()
 	if n.homes.isHomelessLocked() {
-		// Without a home, expired leaves could not be fetched again. The next home's first answer wakes the loop.
+		// Expire nothing without a home, because expired leaves could not be fetched again. The next home's first
+		// answer wakes the loop.
 		return 0, false
 	}
 	next := d.expireLocked()
@@ -91,7 +92,7 @@ func (d *demand) expireLocked() (next time.Time) {
 	d.mu.Unlock()
 	if len(idle) > 0 {
 		d.dropLocked(idle)
-		return time.Now() // dropLocked may have added selectors for connected leaves
+		return time.Now() // review again, because dropLocked may have added selectors for connected leaves
 	}
 	return next
 }

@@ -175,7 +175,7 @@ func (hs *homeServer) startFeed(c *client, follow *wire.Follow) {
 		case r.Forgotten && (isNew || r.Status == roster.Failed && equal&(1<<bucket) != 0):
 			// The client does not list this forgotten node either.
 		case r.Forgotten, r.Status == roster.Left && isNew && c.listsDown():
-			// The digests do not show whether the client has this goodbye.
+			// Send the record, because the digests do not show whether the client has this goodbye.
 			c.pending[r.Key] = knownState{}
 		case equal&(1<<bucket) == 0, r.Status == roster.Left && equal&(1<<twinOf(bucket)) == 0:
 			// The client's records differ somewhere in this bucket, so it gets all of them in full.
@@ -224,7 +224,8 @@ func (hs *homeServer) notifyClientsLocked(previous, replaced, r *roster.Record) 
 		// Only something local has changed, such as the fetched services.
 		return
 	}
-	if previous != nil && (previous.Forgotten || previous.Presumed) { // a client that connected in the meantime lacks the record
+	// Resend the record, because a client that connected while it was forgotten or presumed may lack it.
+	if previous != nil && (previous.Forgotten || previous.Presumed) {
 		before.stamp = 0
 	}
 
@@ -235,7 +236,7 @@ func (hs *homeServer) notifyClientsLocked(previous, replaced, r *roster.Record) 
 		if c.record.Leaf {
 			c.noteChangeLocked(before, r)
 		} else if hs.feedsLocked(c, r) && (!r.Alive() || hs.leaves[r.Key] == nil || !hs.node.audience.isSelectedLocked(c, r.Name)) {
-			c.noteChangeLocked(knownState{}, r) // notifyWatchersLocked handles the cases excluded above
+			c.noteChangeLocked(knownState{}, r) // notifyWatchersLocked handles this home's own live, selected leaves
 		}
 	}
 	if anyIsMember(records) {
@@ -297,7 +298,7 @@ func (hs *homeServer) appendEntries(b []byte, c *client) []byte {
 		} else if r.Alive() && !r.Observer && !entry.Alive && c.listsDown() && hs.node.audience.isSelectedLocked(c, r.Name) {
 			entry.Homes = r.HomeList.Homes // refer the observer to the leaf's homes
 		}
-		// A change may have been reverted while it was pending.
+		// Send nothing if the change was reverted while it was pending.
 		if isChanged {
 			b = control.AppendFrame(b, wire.FrameEntry, entry.Append(nil))
 		}
