@@ -33,7 +33,8 @@ func (n *Node) knownMembers() []api.Member {
 		members[i].Away = away[m.Name] && m.Status == cluster.Failed
 		members[i].Route = display.RouteTo(n.Cluster.Router(), m.Name)
 		if members[i].Self && n.tracker().IsCutOff() {
-			members[i].Leaf, members[i].Homes = true, nil // a leaf without homes tells clients that the list is partial
+			// Show this node as a leaf without homes, from which clients infer that the list is partial.
+			members[i].Leaf, members[i].Homes = true, nil
 		}
 	}
 	return members

@@ -95,8 +95,8 @@ func (a *Agent) countRestarts() (n float64) {
 
 // goCollector is client_golang's Go runtime collector, adjusted to produce valid OpenMetrics.
 //
-// OpenMetrics strips "_total" from a counter's family name, so go_memstats_alloc_bytes_total would clash with the
-// gauge go_memstats_alloc_bytes. An untyped series keeps its full name as its family name.
+// OpenMetrics strips "_total" from a counter's family name, so go_memstats_alloc_bytes_total would clash with the gauge
+// go_memstats_alloc_bytes. goCollector exports that counter as an untyped series, which keeps its full name.
 func goCollector() prometheus.Collector {
 	const name = "go_memstats_alloc_bytes_total"
 	allocated := prometheus.NewUntypedFunc(prometheus.UntypedOpts{Name: name, Help: "Total bytes allocated on the heap, including freed memory."}, func() float64 {

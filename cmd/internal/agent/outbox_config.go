@@ -34,7 +34,7 @@ func (cfg Config) checkOutboxAt() error {
 	return nil
 }
 
-// checkServerNames requires servers to be sorted.
+// checkServerNames validates the names in --outbox-at. servers must be sorted.
 func checkServerNames(servers []string) error {
 	for i, name := range servers {
 		if err := codec.ValidName(name); err != nil {

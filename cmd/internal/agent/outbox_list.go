@@ -97,7 +97,7 @@ func (d diskOutbox) entry(e *outbox.Entry, absent map[string]string) api.OutboxE
 func (a *Agent) unavailableReason(node string) string {
 	err := a.checkReceiver(node)
 	switch obstacle, _ := explainIsolation(err); {
-	case obstacle != "" && errors.Is(err, cluster.ErrUnknownNode): // the name may still be misspelled
+	case obstacle != "" && errors.Is(err, cluster.ErrUnknownNode): // report both, because the name may also be misspelled
 		return whyUnknown + "; " + obstacle
 	case obstacle != "":
 		return obstacle

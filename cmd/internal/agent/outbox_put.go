@@ -38,8 +38,8 @@ func (a *Agent) OutboxPut(ctx context.Context, to api.SendOptions, body []byte, 
 	return a.describeStored(id, to, check.result(ctx)), nil
 }
 
-// repeatsLocalJob reports whether the job's idempotency key is known to the local outbox, from before the agent had a
-// shared outbox.
+// repeatsLocalJob reports whether the local outbox knows the job's idempotency key from before the agent had a shared
+// outbox. Such a job must go to the local outbox to be deduplicated.
 func (a *Agent) repeatsLocalJob(to api.SendOptions, extra wiring.PutOptions) bool {
 	return a.parts.Outbox != nil && friend.Of(a.parts.Outbox).HasKey(to.Node, to.Topic, to.Key, extra)
 }

@@ -65,7 +65,7 @@ func (a *Agent) leadOutbox(host *sharedoutbox.ReplicatedHost, journal wiring.Jou
 	return func() {
 		stopServing()
 		friend.Of(a.parts).SetSharedOutbox(nil)
-		_ = box.Close() // everything that was acknowledged is in the journal
+		_ = box.Close() // an error loses nothing, because all acknowledged writes are in the journal
 	}, nil
 }
 
@@ -93,7 +93,8 @@ func (noReceivers) Providers(context.Context, string) iter.Seq[map[string]codec.
 	return func(func(map[string]codec.Endpoint) bool) {}
 }
 
-// serverPolicy gives every server access to all jobs, so that its rights do not depend on whether it is the leader.
+// serverPolicy gives every server access to all jobs, so that a server's rights do not depend on whether it is the
+// leader.
 type serverPolicy struct {
 	sharedoutbox.Policy
 	servers []string
