@@ -31,7 +31,7 @@ func resolveDeps(dir Directory) deps {
 		directory: noDirectory{},
 		gossipers: dir.Members,
 	}
-	// A cluster without certificates has no leaves.
+	// The topic directory is needed only if there are leaves, and leaves require certificates.
 	if source, ok := friend.As[wiring.TopicSource[cluster.Member]](dir); ok && dir.Identity() != nil {
 		d.directory = source.TopicDirectory()
 		d.gossipers = source.Gossipers

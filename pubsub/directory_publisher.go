@@ -39,15 +39,15 @@ type declaredTopics struct {
 	version   uint64
 	confirmed uint64 // the directory has reported all subscribers of the topics up to this version
 
-	// These fields describe the pending directory search: its start, the missing homes, whether no home has answered,
-	// and the messages buffered for late subscribers.
+	// These fields describe the pending directory search: when it started, which homes have not answered, whether no
+	// home has answered, and the messages buffered for late subscribers.
 	since    time.Time
 	lacking  []string
 	isCutOff bool
 	held     heldMessages
 
-	// An observer cannot be notified, so it caches the directory's response for a limited time (a lease).
-	// Subscription.Known waits for that lease to expire.
+	// An observer node cannot receive notifications, so it trusts the directory's response only for a limited time (a
+	// lease). Subscription.Known waits for that lease to expire.
 	lease             time.Duration
 	renewAt, leaseEnd time.Time
 }
@@ -178,7 +178,7 @@ func (x *publisher) refreshPeersLocked(topics []string) {
 	for _, p := range x.peers {
 		switch {
 		case !x.isSelectiveLocked(p):
-			// The peer reports every change.
+			// The peer reports every change, so no refetch is needed.
 		case x.declared.isCutOff && p.presence == alive:
 			x.markMaybeStaleLocked(p)
 			x.expireLocked(p)
@@ -235,8 +235,8 @@ func (x *publisher) noteSubscriberLocked(i instance, revision uint64) {
 	}
 	p.want = max(p.want, revision)
 	if x.declared.isUnconfirmed() {
-		// The subscription may predate the topic's declaration, in which case Subscription.Known did not wait for this
-		// node.
+		// Treat p's interest as missing. Its subscription may be older than the topic's declaration, in which case
+		// Subscription.Known did not wait for this node.
 		x.markMaybeStaleLocked(p)
 		x.markLackingLocked(p)
 	} else if p.have == 0 && x.isSelectiveLocked(p) {
@@ -250,7 +250,8 @@ func (x *publisher) noteSubscriberLocked(i instance, revision uint64) {
 // connections per second, after an initial burst of one second's worth.
 func (x *publisher) deferFetchLocked(p *peer) {
 	if p.maybeStale || len(p.held.messages) > 0 {
-		return // a Publish is already waiting for p, which another home reported earlier
+		// Do not delay: a Publish is already waiting for p, because another home reported p earlier.
+		return
 	}
 	if spread := 3*x.deps.fleet.RedialWindow() - time.Second; spread > 0 && p.deferredUntil.IsZero() {
 		p.deferredUntil = time.Now().Add(rand.N(spread))
@@ -353,15 +354,15 @@ func (x *publisher) searchOnce(timeout time.Duration) bool {
 	d.since = time.Now()
 	d.renewAt, d.leaseEnd = leaseEnd.Add(-d.lease/2), leaseEnd
 	if !d.isUnconfirmed() {
-		// The held messages have been copied to every subscriber.
+		// Discard the held messages, because they have been copied to every subscriber.
 		d.held.take()
 		d.held.missed = nil
 	}
 	return true
 }
 
-// neighbors returns the reachable leaves that offer service, but only if this leaf has lost contact with all members.
-// No home can then report subscribers, and few leaves are reachable.
+// neighbors returns the reachable leaves that offer service. It is the fallback for a leaf that has lost contact with
+// all members, so that no home can report subscribers. Otherwise it returns nil.
 func (t *Topics) neighbors(service string) (all []instance) {
 	if len(t.deps.directory.Recipients(service)) > 0 {
 		return nil

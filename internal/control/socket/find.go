@@ -86,7 +86,7 @@ func userDirs(uid string) (dirs []string) {
 }
 
 // trustedUsers returns the users whose agents a command selects automatically: the current user and the one who ran
-// sudo. Any other user could pose as an agent to read root's messages.
+// sudo. Other users are excluded, because they could pose as an agent to read root's messages.
 func trustedUsers() []string {
 	if uid := os.Getenv("SUDO_UID"); os.Geteuid() == 0 && uid != "" && strings.Trim(uid, "0123456789") == "" {
 		return []string{userID(), uid}
@@ -137,7 +137,8 @@ func Agents() (found []Agent, err error) {
 	for i, dir := range searchDirs() {
 		owners := trustedUsers()
 		if dir == serviceDir() {
-			owners = nil // only root can create this directory and assign it to a service
+			// Trust any owner, because only root can create this directory and assign it to a service.
+			owners = nil
 		}
 		var entries []fs.DirEntry
 		err = checkDir(dir, owners...)

@@ -21,8 +21,8 @@ type Group struct {
 }
 
 // These are the modes of a group-accessible socket, and of the directory that the agent manages for it. The directory
-// is world-readable so that a rejected user can see which group to join. The agent does not set the directory's group,
-// because systemd resets that before each command of a unit.
+// is world-readable so that a rejected user can see which group to join. The agent does not change the directory's
+// group, because systemd would reset it before each command of a unit.
 const (
 	groupSocketMode = 0o660
 	groupDirMode    = 0o755

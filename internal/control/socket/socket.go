@@ -255,7 +255,7 @@ func removeFile(path string) error {
 	return nil
 }
 
-// Windows reports sockets as irregular files.
+// isSocket also accepts irregular files on Windows, which reports sockets as such.
 func isSocket(info fs.FileInfo) bool {
 	return info.Mode()&fs.ModeSocket != 0 || runtime.GOOS == "windows" && info.Mode()&fs.ModeIrregular != 0
 }
