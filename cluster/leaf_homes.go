@@ -123,7 +123,7 @@ func (h *homes) noteListedLocked() {
 	if h.introduceLocked() { // must run before maintain closes a surplus connection
 		h.node.joiner.wakeRejoin()
 	}
-	h.sleepEnded.Notify() // the leaf may be asleep, if rejoin found this home through a seed
+	h.sleepEnded.Notify() // wake the leaf, which may be asleep if rejoin found this home through a seed
 	h.wake()
 }
 
@@ -219,7 +219,7 @@ func (h *homes) untilNextAttempt() time.Duration {
 	if slices.ContainsFunc(h.conns, func(hc *homeConn) bool { return hc.conn.IsLate() }) {
 		return n.settings.heartbeatInterval() // poll, because no event signals that a late home has responded
 	}
-	pause := n.ticker.Until(reloadInterval) // the policy may allow other homes by then
+	pause := n.ticker.Until(reloadInterval) // recheck after the next identity reload, which may allow other homes
 	if wait := time.Until(h.redialAt); wait > 0 {
 		pause = min(pause, wait)
 	}

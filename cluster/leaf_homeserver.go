@@ -260,7 +260,7 @@ func (hs *homeServer) admitClient(c *client, shortage error) *wire.Refusal {
 		return &wire.Refusal{Cause: wire.RefusedPermanently, Text: err.Error()}
 	}
 	r := c.record
-	if r.Leaf && !n.limiter.Allow("hello "+r.Name, instanceRate) { // each leaf connection causes an update to all members
+	if r.Leaf && !n.limiter.Allow("hello "+r.Name, instanceRate) { // rate-limited, because each leaf connection causes an update to all members
 		return forNow("too many connection attempts from this name")
 	}
 	if refusal := hs.checkReleases(r); refusal != nil {
@@ -489,7 +489,8 @@ func (hs *homeServer) handleFrame(c *client, kind byte, body []byte) error {
 func (hs *homeServer) handleRecord(c *client, raw []byte) error {
 	n := hs.node
 	r, err := n.verifier.parseRecord(raw, netip.AddrPort{})
-	if isUnknownCertificate(err) { // the certificate was renewed, and the next connection's handshake will deliver it
+	// The leaf has renewed its certificate. Disconnect, so that the next handshake delivers the new one.
+	if isUnknownCertificate(err) {
 		return errHangUp
 	}
 	if err != nil || r.Key != c.record.Key {

@@ -71,7 +71,9 @@ func (h *homes) lockSeed(ctx context.Context, seed netip.AddrPort) (release func
 				close(done)
 			}, nil
 		}
-		mlnet.ExtendDeadline(ctx, 2*attemptGap) // the other attempt has its own timeout
+		// Waiting does not count against this attempt's timeout. The wait is bounded, because the other attempt times
+		// out.
+		mlnet.ExtendDeadline(ctx, 2*attemptGap)
 		select {
 		case <-other.(chan struct{}):
 		case <-time.After(attemptGap):
@@ -107,7 +109,7 @@ func (h *homes) endJoinAtSeed() {
 			return nil
 		}
 		if h.wasAlone {
-			// Mark any nodes from a partial member list as failed. With live peers, the next join would skip the
+			// Mark any nodes from a partial member list as failed. If they stayed alive, the next join would skip the
 			// dial-back check.
 			for _, r := range slices.Collect(n.table.All()) {
 				if r.Key != n.key {
@@ -140,7 +142,7 @@ func (h *homes) awaitList(ctx context.Context, hc *homeConn) error {
 			return nil
 		case lost:
 			return ErrHungUp
-		case hc != nil: // the connection times out on its own if nothing arrives
+		case hc != nil: // safe to keep waiting, because a silent connection times out
 			mlnet.ExtendDeadline(ctx, 2*attemptGap)
 		}
 		select {
