@@ -260,7 +260,8 @@ func (hs *homeServer) admitClient(c *client, shortage error) *wire.Refusal {
 		return &wire.Refusal{Cause: wire.RefusedPermanently, Text: err.Error()}
 	}
 	r := c.record
-	if r.Leaf && !n.limiter.Allow("hello "+r.Name, instanceRate) { // rate-limited, because each leaf connection causes an update to all members
+	// Limit the rate, because each leaf connection causes an update to all members.
+	if r.Leaf && !n.limiter.Allow("hello "+r.Name, instanceRate) {
 		return forNow("too many connection attempts from this name")
 	}
 	if refusal := hs.checkReleases(r); refusal != nil {

@@ -26,10 +26,11 @@ import (
 // from a home in the leaf's newest HomeList. A leaf accepts them about all nodes and from either of its homes, so one
 // home can neither hide a member nor declare it failed.
 type presence struct {
-	node       *Node
-	conns      []*homeConn
-	watches    map[string]*homeWatch         // by the home's key
-	unreported map[string]int                // instances that no home reports as alive, with the steps of the grace period elapsed
+	node    *Node
+	conns   []*homeConn
+	watches map[string]*homeWatch // by the home's key
+	// unreported maps each instance that no home reports as alive to the elapsed steps of its grace period.
+	unreported map[string]int
 	listening  map[string]context.CancelFunc // instances whose liveness is determined from direct traffic; see listenFor
 	failing    bool                          // failUnreported is running
 	changed    await.Notifier
@@ -168,7 +169,8 @@ func (pr *presence) handleEntry(hc *homeConn, entry wire.Entry) {
 	if n.followsHomesLocked() {
 		pr.applyAgeLocked(hc, entry, known)
 	}
-	if !n.table.Get(r.Key).Alive() { // also covers rejected records, which would otherwise accumulate in the map
+	// Keep reports only about live records. Reports about rejected ones would otherwise accumulate.
+	if !n.table.Get(r.Key).Alive() {
 		delete(hc.reportsAlive, r.Key)
 	}
 	n.demand.pruneNamesLocked(r.Name) // the leaf may have left the group for which it was tracked
@@ -520,7 +522,8 @@ func (pr *presence) failUnheardLocked(key string) {
 	switch {
 	case !r.Alive() || !pr.reliesOnHomesLocked(r) || pr.listening[key] != nil:
 		// The instance is already down, or memberlist or listenFor now determines its liveness.
-	case r.Observer || !r.Leaf && !cutOff: // the home has already checked that member itself
+	// Fail an observer immediately, and also a member that a responsive home has already checked.
+	case r.Observer || !r.Leaf && !cutOff:
 		n.storeLocked(r.With(roster.Failed))
 	default:
 		// The instance may still be reachable directly, if it is a leaf or if this node has lost its own homes.

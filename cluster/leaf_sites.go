@@ -206,7 +206,7 @@ func (s *sites) moveLocked(site wire.Site) {
 // sweepLocked forgets the leaves that are no longer listed. Node.mu is held.
 func (s *sites) sweepLocked() {
 	s.sweepAt = 2*len(s.siteOf) + wire.MaxNeighbors
-	connected := make(map[string]bool) // a new leaf reports its site before it is listed
+	connected := make(map[string]bool) // keep these too, because a new leaf reports its site before it is listed
 	for c := range s.reading {
 		connected[c.record.Name] = true
 	}

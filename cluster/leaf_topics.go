@@ -49,7 +49,7 @@ func (d *topicDirectory) View() wiring.TopicView {
 	for _, hc := range n.presence.conns {
 		if view.IsLeaf {
 			window = max(window, hc.redialWindow)
-		} else { // homes announce their windows only to leaves
+		} else { // a member estimates the window, because homes announce it only to leaves
 			window = max(window, time.Duration(len(hc.reportsAlive))*redialTimePerLeaf)
 		}
 	}
