@@ -59,7 +59,8 @@ func (x *interest) searchPublishers() {
 	for isRetry := false; s.finished < s.requested && x.ctx.Err() == nil; {
 		ctx, cancel := context.WithCancel(x.ctx)
 		if isRetry {
-			// A retry that waits for an unresponsive home must not delay sending a newer change to the other homes.
+			// Make the retry interruptible, so that an unresponsive home does not delay newer changes to the other
+			// homes.
 			s.interrupt = cancel
 		}
 		isRetry = !x.searchOnceLocked(ctx, timeouts.Next())
@@ -164,7 +165,7 @@ func (x *interest) requestFor(s *Subscription) uint64 {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	if s.era != era {
-		// The previous search may predate this node's joining the cluster.
+		// Search again, because the previous search may have run before this node joined the cluster.
 		s.era = era
 		x.requestSearchLocked(s.revision, s.selectors()...)
 	}

@@ -170,7 +170,7 @@ func (x *publisher) pull(b *groupBacklog, claim *unicast.Claim) {
 		failure.Op = "publish"
 	}
 	handled := failure == nil || failure.Outcome == unicast.Handled
-	// Older releases reject jobs that carry only a drop count, so the next message then carries the count.
+	// Carry the drop count over to the next job unless it arrived. Older releases reject jobs that carry only a count.
 	if !handled || j.notice && failure != nil {
 		q.unreported += missed
 	}
@@ -199,8 +199,8 @@ func (x *publisher) sendJob(claim *unicast.Claim, j *groupJob, missed int) ([]by
 	}
 	call := codec.TopicCall{Op: codec.TopicJob, From: x.node.Instance(), Number: uint64(missed)}
 	if missed > 0 && claim.Protocol(ctx) >= protocol.LevelLinks {
-		// A plain rejection would not show whether the member received the drop count, which could then be reported
-		// twice.
+		// Ask the member to reply with TopicJobSkipped instead of rejecting the job. A rejection would not show whether
+		// the drop count arrived, so the count could be reported twice.
 		call.To = codec.TopicJobReportsSkip
 	}
 	if limit > 0 && j.large && claim.Protocol(ctx) >= protocol.LevelLinks {
@@ -228,8 +228,8 @@ func (x *publisher) rejectedLocked(j *groupJob, claim *unicast.Claim) {
 		x.dropJobLocked(j)
 		return
 	case errors.Is(j.failure, unicast.ErrNoListener) && j.done == nil:
-		// The member has unsubscribed, and this node has not been notified yet. The member may resubscribe before the
-		// notification arrives.
+		// The member has unsubscribed, but this node has not been notified yet. The member may resubscribe, so keep
+		// retrying for Config.GroupWait.
 		if x.isOverdueLocked(j) {
 			x.dropJobLocked(j)
 			return

@@ -235,7 +235,8 @@ func (x *publisher) takeOldestLocked(b *groupBacklog) *groupJob {
 	for b.waiting.Len() > 0 {
 		j := b.waiting.Front().Value.(*groupJob)
 		if x.node.Identity() != nil {
-			x.placeLocked(j) // a new policy may treat this topic differently from the other topics of its class
+			// Recheck the job's route, because a new policy may treat its topic differently from the rest of its class.
+			x.placeLocked(j)
 		}
 		if j.backlog == b {
 			b.remove(j)
