@@ -99,8 +99,8 @@ func explainBox(ctx context.Context, id string, err error) (code api.Code, why s
 		code, why, next = api.CodeStorage, damaged.Error(), api.Advise("remove it with %s, or restart the outbox's agent if that fails", api.Command("outbox rm"))
 		if id == "" && errors.As(err, &store) {
 			next = api.Advise("restart the outbox's agent, which then repairs the file or reports how to replace it")
-			// Do not advise a restart, which cannot repair a single damaged record such as an idempotency key.
 		} else if id == "" {
+			// Do not advise a restart, which cannot repair a single damaged record such as an idempotency key.
 			next = api.Advise("see the agent's log for details")
 		}
 	case errors.As(err, &store):
