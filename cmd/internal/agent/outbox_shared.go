@@ -44,8 +44,8 @@ type hostedOutbox struct {
 	polls replica.SingleHost
 }
 
-// Put rejects the job if the outbox is empty and other nodes list this one as a server of a replicated outbox. The
-// agent was then rebuilt with an outdated --outbox-at, and would start a second outbox.
+// Put rejects the job if the outbox is empty and other nodes list this node as a server of a replicated outbox. That
+// means the agent was rebuilt with an outdated --outbox-at, and storing the job would start a second outbox.
 func (h *hostedOutbox) Put(ctx context.Context, m sharedoutbox.Message, body []byte, extra wiring.PutOptions) (string, error) {
 	if h.polls.IsClaimed() && isEmpty(h.box) {
 		reason := fmt.Sprintf("the job was not stored (%s): %s runs as a single host, but is listed as a server of a replicated outbox",
@@ -83,7 +83,8 @@ func (a *Agent) openOutboxes() (err error) {
 		return err
 	}
 	a.sharedOutbox = a.outboxClient
-	// A server that is no longer listed keeps voting until it is replaced, so the agents can be restarted in any order.
+	// A server that is no longer listed still starts its replica, and votes until it is replaced. The agents can
+	// therefore be restarted in any order.
 	if isListed || a.dataDir() != "" && replica.HasReplica(SharedOutboxDir(a.dataDir())) {
 		return a.startReplica(servers)
 	}

@@ -20,15 +20,15 @@ const (
 	topicCheckTimeout = 10 * time.Second
 	topicCheckValid   = time.Second // how long a result is reused
 
-	// topicCheckGrace is how long, from the start of a check, a job's acknowledgment may wait for the result. Without
-	// it, the first job with a misspelled topic would get no warning. It does not apply to a topic that had a
-	// listener at the last check.
+	// topicCheckGrace is how long, from the start of a check, a job's acknowledgment may wait for the result. The wait
+	// lets even the first job with a misspelled topic get a warning. Jobs do not wait if their topic had a listener at
+	// the last check.
 	topicCheckGrace = 50 * time.Millisecond
 )
 
 type groupTopic struct{ group, topic string }
 
-// topicChecks is ready to use once query is set.
+// topicChecks runs topic checks and caches their results. Set query before use.
 type topicChecks struct {
 	query func(groupTopic) *hub.NoListenerError
 

@@ -31,7 +31,7 @@ func (n *Node) publish(ctx context.Context, d api.Delivery) (api.Published, erro
 func (n *Node) receiptOf(ctx context.Context, to api.SendOptions, r pubsub.Receipt, err error) (api.Published, error) {
 	topic := to.Topic
 	if errors.Is(err, pubsub.ErrNoSubscribers) {
-		err = nil // api.Delivery.Check reports it
+		err = nil // api.Delivery.Check derives this error from the result
 	}
 	if err != nil && !errors.Is(err, pubsub.ErrIncomplete) {
 		return api.Published{}, n.topicFault(ctx, "publish", api.NotDelivered, err)
@@ -57,7 +57,8 @@ func (n *Node) receiptOf(ctx context.Context, to api.SendOptions, r pubsub.Recei
 		return p, droppedWhileStopping(p, err)
 	}
 	if r.Nodes+r.Groups == 0 {
-		// Suggest nothing if the topic itself has a subscriber, which is then denied or has only just subscribed.
+		// Suggest nothing if the topic itself has a subscriber: the name is right, and that subscriber was denied or is
+		// new.
 		if near := hub.NearTopics(topic, n.parts.Topics.Patterns()); len(near) > 0 && !slices.Contains(near, topic) {
 			p.Similar = near[0]
 		}

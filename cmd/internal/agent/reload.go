@@ -158,8 +158,8 @@ func (a *Agent) reloadFileLocked(ctx context.Context, opts api.ReloadOptions) (a
 	return result, started, nil
 }
 
-// applyFallibleLocked applies the settings that can fail: either all of them or none. It leaves the removal of old maps
-// to the caller, because that cannot be undone.
+// applyFallibleLocked applies the settings that can fail: either all of them or none. The caller removes old maps
+// afterwards, because a removal cannot be undone.
 func (a *Agent) applyFallibleLocked(s Settings) error {
 	before := a.maps.Specs()
 	err := a.maps.Add(s.Maps)

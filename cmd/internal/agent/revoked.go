@@ -11,7 +11,7 @@ import (
 )
 
 // A node learns of its revocation only from a peer's rejection, which it cannot verify. The agent therefore keeps
-// running and logs the rejection. It reports that it is not ready while no member accepts it, or at least half of the
+// running and logs the rejection. The agent is not ready while no member accepts it, or while at least half of the
 // responding members reject it.
 
 const (
@@ -30,7 +30,7 @@ func (a *Agent) whyRevoked() string {
 	s := a.Cluster.Stats()
 	evidence := "no member accepts it"
 	if !isRevoked(s, a.Cluster.Reach().Leaf) {
-		// Members that were revoked together still accept each other.
+		// Members that were revoked together still accept each other, so fall back to the majority's view.
 		s.Refusal, evidence = friend.Of(a.Cluster).MajorityRefusal(), "at least half of the members that respond agree"
 		if !peerReportsRevoked(s) {
 			return ""
@@ -69,7 +69,8 @@ func (a *Agent) watchRevoked() {
 	}
 }
 
-// awaitRevokedCheck returns false if the agent is shutting down. A rejection by a peer also closes changed.
+// awaitRevokedCheck waits until the next check is due, and returns false if the agent is shutting down. changed is also
+// closed when a peer rejects this node.
 func (a *Agent) awaitRevokedCheck(changed <-chan struct{}, checked time.Time) bool {
 	if !checked.IsZero() {
 		select {
