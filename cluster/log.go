@@ -111,7 +111,7 @@ func (a *logAdapter) Write(p []byte) (int, error) {
 		a.onSuspicion()
 	}
 	if strings.HasSuffix(text, mlnet.ErrInSync.Error()) {
-		// memberlist logs each exchange that the transport skips as a failure.
+		// Drop the line, because memberlist reports an exchange that the transport skipped as a failure.
 		return len(p), nil
 	}
 	if late := a.lateAck.Load(); late != nil && time.Since(*late) < logInterval && strings.Contains(text, blamesNetwork) {

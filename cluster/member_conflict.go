@@ -23,7 +23,7 @@ import (
 type conflicts struct {
 	node *Node
 	seen await.Notifier // notified when such an instance appears
-	// highest is the highest-ranked signed record that has outranked this node, even a goodbye. Node.mu guards it.
+	// highest is the highest-ranked signed record that has outranked this node. It may be a goodbye. Node.mu guards it.
 	highest *roster.Record
 
 	resolving chan struct{}     // a lock for the fields below, held during checks
@@ -159,8 +159,8 @@ func (c *conflicts) raiseEpoch(over uint64) error {
 	})
 }
 
-// otherInstances returns the other live instances with this node's name. It adds any departed instance that outranks
-// this node, and so makes peers reject it as stale. It returns none for an observer.
+// otherInstances returns the other live instances with this node's name, or none for an observer. The result also
+// includes a departed instance that outranks this node, because peers then reject this node as stale.
 func (c *conflicts) otherInstances() []*roster.Record {
 	n := c.node
 	n.mu.RLock()

@@ -172,7 +172,8 @@ func (v *view) countMembersLocked() {
 	wasAlone := v.isAlone()
 	v.alive.Store(int64(v.node.table.Live))
 	if wasAlone && !v.isAlone() && v.node.trust != nil {
-		v.node.trust.MarkStale() // the first peer may have been revoked while this node was alone
+		// Catch up on revocations, because the first peer may have been revoked while this node was alone.
+		v.node.trust.MarkStale()
 	}
 }
 

@@ -39,8 +39,8 @@ func (a nodeAPI) HasLeft(ctx context.Context, node string, instance uint64, wait
 	return hasLeft
 }
 
-// awaitTable calls check with n.mu held, and again after each change to the table. Each call returns a deadline.
-// awaitTable returns once the latest deadline has passed or ctx is done.
+// awaitTable calls check with n.mu held, and again after each change to the table. It returns once the deadline from
+// the most recent call has passed, or ctx is done.
 func (n *Node) awaitTable(ctx context.Context, check func() (until time.Time)) {
 	for {
 		changed := n.view.nextChange()

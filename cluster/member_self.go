@@ -132,8 +132,8 @@ func (p *publisher) setWithLocked(own servicesync.Own, change func(*codec.Metada
 		return err
 	}
 	if bytes.Equal(encoded, p.encoded) && bytes.Equal(signer, p.signer) {
-		// Peers would see no difference, so skip signing. Still save the addresses, which may differ in those that did
-		// not fit.
+		// Peers would see no difference, so skip signing. Still save the addresses, because one that does not fit in
+		// the record may have changed.
 		p.metadata.Also = also
 		return nil
 	}
@@ -219,7 +219,8 @@ func (p *publisher) flush() {
 	// whereas 0 would mean no timeout.
 	_ = p.node.ml.UpdateNode(time.Nanosecond)
 
-	// UpdateNode silently drops the update if a concurrent refutation uses the next incarnation number.
+	// Retry if the update was lost. UpdateNode silently drops it if a concurrent refutation uses the next incarnation
+	// number.
 	if !p.isPublished() {
 		p.flushLater()
 	}
@@ -255,7 +256,7 @@ func (p *publisher) flushLater() {
 func (p *publisher) announceRecord() {
 	n := p.node
 	p.flush()
-	if n.identity == nil { // only memberlist can order unsigned records
+	if n.identity == nil { // leave unsigned records to gossip, because only memberlist can order them
 		return
 	}
 	msg := wire.UserMsg(wire.MsgRecord, n.record(n.key).Raw)
