@@ -102,7 +102,7 @@ func (x *subscriber) serveJob(ctx context.Context, from string, c *peerCall) ([]
 	}
 	_, err = s.handle(limited, r)
 	skipped := errors.Is(err, ErrSkip) || errors.Is(err, ErrUnseen)
-	switch { // a skipped message is sent to another member
+	switch { // ErrBusy and TopicJobSkipped both send the job to another member
 	case skipped && c.To == codec.TopicJobReportsSkip:
 		// Unlike a rejection, a reply confirms to the publisher that its count of dropped messages has arrived.
 		return []byte{codec.TopicJobSkipped}, nil

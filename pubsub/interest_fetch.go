@@ -120,8 +120,8 @@ func (x *publisher) interestWaitLocked(began time.Time) (pause time.Duration) {
 // the only node to know of one. Otherwise one unreachable member would make every receipt incomplete. The fetches from
 // those peers continue.
 func (x *publisher) exemptSilentPeersLocked() {
-	// A subscriber contacts two rendezvous nodes before Known returns. If only one peer is unresponsive, the other
-	// rendezvous node has reported every subscriber.
+	// A single unresponsive peer can be exempted early. Each subscriber contacts two rendezvous nodes before Known
+	// returns, so the other one has reported every subscriber.
 	isAlone := len(x.lacking) == 1 && len(x.peers) > 1
 	for p, since := range x.lacking {
 		if p.offers || len(p.selectors) > 0 || p.presence != alive || p.instance == x.self() {

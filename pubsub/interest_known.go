@@ -151,7 +151,8 @@ func (x *interest) retireLocked(w *watcher) {
 		// sweepLocked or the notify goroutine has already retired w.
 		return
 	}
-	isSelective := x.selective[w.instance] != nil // need not be remembered, because the directory reports the changes that it misses
+	// Selective publishers are not kept in x.lapsed, because the directory reports the changes that they miss.
+	isSelective := x.selective[w.instance] != nil
 	delete(x.watchers, w.instance)
 	delete(x.selective, w.instance)
 	x.watcherIDs.remove(w.instance)

@@ -15,9 +15,9 @@ const (
 	minGap          = 10 * time.Millisecond
 	gapPerPublisher = 500 * time.Microsecond
 
-	// While more than promptLeaves notifications are pending, leaves are notified once per gapPerLeaf, the rate at
-	// which the homes let a node connect to leaves. Most leaves need no notification: they learn of a subscription from
-	// their homes, and in a large fleet they confirm it unprompted.
+	// If more than promptLeaves notifications are pending, those to leaves are spaced gapPerLeaf apart, to match the
+	// homes' rate limit on connections to leaves. The delay is acceptable because most leaves learn of a subscription
+	// from their homes and, in a large fleet, confirm it by fetching.
 	promptLeaves = 256
 	gapPerLeaf   = 20 * time.Millisecond
 
@@ -27,7 +27,7 @@ const (
 	slowContactPause = 20 * time.Second
 
 	// confirmationTime is how long a notification is delayed after a leaf's first fetch, so that the leaf can confirm
-	// the revision unprompted. Leaves of older releases do so only in a large fleet.
+	// the revision with a second fetch. Older releases do so only in a large fleet.
 	confirmationTime = 200 * time.Millisecond
 )
 
@@ -39,8 +39,8 @@ func (x *interest) requireLocked(w *watcher, revision uint64) {
 	}
 }
 
-// paceLeaf rate-limits the notification of leaf w while many notifications are pending. If w confirms while waiting, it
-// does not delay the others.
+// paceLeaf rate-limits the notification of leaf w while many notifications are pending. If w confirms while waiting for
+// its turn, the pause is skipped.
 func (x *interest) paceLeaf(w *watcher) {
 	if !x.needsPacing(w) || !x.leafPacer.acquire(x.notifying) {
 		return
@@ -158,7 +158,8 @@ func (x *interest) notify(w *watcher) {
 func (x *interest) confirm(w *watcher, revision uint64) bool {
 	x.count.notified.Add(1)
 	_, err := x.call(x.notifying, w.instance, codec.TopicCall{Op: codec.TopicNotify, Number: revision})
-	if err != nil && !errors.Is(err, unicast.ErrNoListener) { // a node that has closed its Topics no longer publishes
+	// ErrNoListener counts as a confirmation, because a node that has closed its Topics no longer publishes.
+	if err != nil && !errors.Is(err, unicast.ErrNoListener) {
 		return false
 	}
 	x.mu.Lock()

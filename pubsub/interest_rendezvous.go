@@ -51,8 +51,8 @@ func hashOf(name string) uint64 { return uint64(crc32.ChecksumIEEE([]byte(name))
 // agree on its role. A node that has just joined or has just replaced another rendezvous node is not steady.
 //
 // A node cannot tell the age of the members that it found on joining, so each rendezvous node also reports whether it
-// considers itself steady. A newly joined node does so only if it is among the oldest members. This exception keeps the
-// nodes of a new cluster from all calling each other.
+// considers itself steady. A newly joined node considers itself steady only if it is among the oldest members. Without
+// that exception, all nodes of a new cluster would call each other.
 func (t *Topics) rendezvousNodes() (steady map[instance]bool) {
 	type ranked struct {
 		*cluster.Member
@@ -292,8 +292,8 @@ func (x *interest) serveIntroduce(ctx context.Context, from instance, isDeclared
 	return answer.Append(nil, x.mail.MaxReserved()), nil
 }
 
-// listContactsLocked lists the contacts that may be alive. The newest come first, so that they survive truncation: the
-// receiver then falls back to its member list, which may lack them. x.mu is held.
+// listContactsLocked lists the contacts that may be alive. If the list is truncated, the receiver falls back to its
+// member list. The newest contacts may be missing from that, so they come first. x.mu is held.
 func (x *interest) listContactsLocked(contacts []*contact) (t codec.TopicInstances) {
 	t.Unsteady = !x.rendezvousNodes()[x.self()]
 	slices.SortFunc(contacts, func(a, b *contact) int { return b.seen.Compare(a.seen) })
