@@ -112,7 +112,7 @@ func (a *Agent) stop() {
 	grace := a.grace()
 	ctx, cancel := context.WithTimeout(context.Background(), grace)
 	defer cancel()
-	// Remove the ready file while this agent still holds the control socket, so that it cannot belong to a successor.
+	// Remove the ready file before releasing the control socket. After that, the file could belong to the next agent.
 	a.systemd.report(stateStopping)
 	a.readyFile.remove()
 	a.eventHandlers.drain() // before leaving, so that no event handler sees the member list after the leave
@@ -171,8 +171,8 @@ func describeStop(err error) string {
 // defaultGrace it stays below the 10 s timeout of "docker stop".
 const shutdownOvertime = 3 * time.Second
 
-// shutDownNode shuts the node down gracefully. Interrupting jobs after the grace period is not an error, because
-// their senders are notified. Dropping pushes or published messages is an error, because their senders are not.
+// shutDownNode shuts the node down gracefully. Interrupting jobs after the grace period is not an error, because their
+// senders are notified. Dropping pushes or published messages is an error, because their senders never find out.
 func (a *Agent) shutDownNode(ctx context.Context, grace time.Duration) error {
 	begun := time.Now()
 	err := friend.Of(a.parts).Shutdown(ctx, wiring.ShutdownHooks{

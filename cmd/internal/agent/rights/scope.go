@@ -57,7 +57,7 @@ func ParseScope(line string) (Scope, error) {
 		s.kinds = slices.Compact(slices.Sorted(strings.SplitSeq(fields[0], ",")))
 	}
 	for _, kind := range s.kinds {
-		if !slices.Contains(kinds, kind) { // do not quote it, because it may be a misplaced token
+		if !slices.Contains(kinds, kind) { // do not quote the kind, which may be a misplaced secret token
 			return Scope{}, errors.New("the scope has an unknown kind" + suggest.Hint(kind, kinds, "the kinds are "+strings.Join(kinds, ", ")))
 		}
 	}
@@ -66,7 +66,7 @@ func ParseScope(line string) (Scope, error) {
 		if err := s.checkName(word); err != nil {
 			return Scope{}, err
 		}
-		// In "subscribe orders members *" the star would allow every subscription.
+		// Reject a kind among the topics: in "subscribe orders members *" the star would allow every subscription.
 		if i < len(words)-1 && s.looksLikeKind(word) {
 			return Scope{}, fmt.Errorf("%.80q appears among the topics; separate kinds with commas, start another scope, or write a topic of that name last", word)
 		}
@@ -75,8 +75,8 @@ func ParseScope(line string) (Scope, error) {
 	return s, nil
 }
 
-// looksLikeKind reports whether a word among the names is probably a misplaced kind. In a scope that is not about
-// maps, "read" and "write" are ordinary topics, which existing token files may contain.
+// looksLikeKind reports whether a word among the names is probably a misplaced kind. "read" and "write" count only in a
+// scope for maps, because existing token files may use them as topics.
 func (s Scope) looksLikeKind(word string) bool {
 	if isMapKind(word) {
 		return slices.ContainsFunc(s.kinds, isMapKind)

@@ -71,7 +71,8 @@ type Backend interface {
 }
 
 // awaitJoin delays a call that needs the member list until the agent has joined, for up to 75% of ctx's timeout. After
-// that it fails, unless toOne is set: a call to one named receiver may be meant for the agent's own node.
+// that it fails, unless toOne is set. A call to one named receiver proceeds, because the receiver may be the agent's
+// own node.
 func (b *base) awaitJoin(ctx context.Context, toOne bool) error {
 	ctx, cancel := await.Share(ctx, 0.75)
 	defer cancel()

@@ -18,8 +18,8 @@ import (
 // connection itself uses more memory.
 const smallBody = 16 << 10
 
-// storeCopies is how many times its size a stored message's body counts toward the memory limit. The outbox copies the
-// body into a record and into pages, and rewrites adjacent records too.
+// storeCopies multiplies the size of a stored message's body when it is charged to the memory limit. The outbox copies
+// the body into a record and into pages, and rewrites adjacent records too.
 const storeCopies = 8
 
 // readMessage reads the body of a message into c.body, within the server's budget. The caller must call c.dropBody,
@@ -51,7 +51,7 @@ func (c *apiCall) readLocalMessage() error {
 		if err := c.awaitBodyMemory(int(size)); err != nil {
 			return err
 		}
-		// A client that stalls must not keep the reservation.
+		// Set a deadline, so that a stalled client cannot keep the reserved memory.
 		_ = http.NewResponseController(c.w).SetReadDeadline(time.Now().Add(c.limits.body))
 	}
 	return c.readBody(body, c.r.ContentLength)

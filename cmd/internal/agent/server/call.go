@@ -40,8 +40,8 @@ type apiCall struct {
 	resumable bool       // the client may have received that ticket's resume key
 }
 
-// run parses an authenticated request, calls its handler and writes the response.
-// The caller writes the error.
+// run parses an authenticated request, calls its handler and writes the response. It returns errors for its caller to
+// write.
 func (c *apiCall) run() (err error) {
 	defer func() {
 		if p := recover(); p != nil {

@@ -114,7 +114,7 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if c.surplus != nil {
 		c.surplus.expiry.Stop()
 		w.Header().Set("Connection", "close")
-		defer c.surplus.Close() // package http would first wait for the unread body
+		defer c.surplus.Close() // close explicitly, because package http would first wait for the unread body
 	}
 	var err error
 	if c.findRoute(); c.route.handle != nil {
