@@ -133,7 +133,8 @@ func (n *Node) applyLocked(r *roster.Record) {
 		return // an instance cannot return after leaving, or contradict its signed record
 	case known.Alive() && known.Addr == r.Addr && bytes.Equal(known.Raw, r.Raw):
 		return // no change, as after a refutation
-	case !r.Signed() || r.Stamp > known.Stamp || r.Leaving: // the record is newer; memberlist has already ordered unsigned ones
+	// The record is newer. An unsigned record always counts as newer, because memberlist has already ordered those.
+	case !r.Signed() || r.Stamp > known.Stamp || r.Leaving:
 		if known.Alive() && r.Stamp > known.Stamp {
 			n.gossipAges.Observe(time.Since(time.UnixMilli(int64(r.Stamp))))
 		}
@@ -227,7 +228,7 @@ func (n *Node) applyGoodbye(key string) {
 	switch {
 	case key == n.key:
 		// A peer cannot say goodbye for this node.
-	case n.identity != nil: // only the instance's signed record counts
+	case n.identity != nil: // with certificates, a goodbye must be signed
 		n.count(&n.stats.Rejected.Unsigned)
 	case r == nil:
 		// The goodbye may have overtaken the alive message. Recording it causes that message to be rejected.

@@ -186,8 +186,8 @@ func (n *Node) sayGoodbye(ctx context.Context, limit time.Duration) bool {
 	if !n.deliverGoodbye(ctx, msg) && ctx.Err() != nil {
 		return false
 	}
-	// memberlist's own leave message stops the probes. It is sent last, because without the goodbye it looks like a
-	// crash.
+	// memberlist's own leave message makes peers stop probing this node. It is sent last, because peers that lack the
+	// goodbye take it for a crash.
 	_ = n.ml.Leave(time.Nanosecond) // only queues the message; its own wait cannot be interrupted
 	n.rounds.send()
 	return true
