@@ -61,7 +61,8 @@ func (x *interest) keepOffer() {
 // withdrawOfferLocked withdraws Service. Future publishers will not discover this node, so the next subscription must
 // contact the rendezvous nodes again. The caller holds x.offering.
 func (x *interest) withdrawOfferLocked() {
-	x.introducing <- struct{}{} // does not block for long, because Known releases it when its subscription closes
+	// This does not block for long, because Known releases the lock when its subscription closes.
+	x.introducing <- struct{}{}
 	x.introduction = introduction{}
 	x.introducing.release()
 	x.offered = false

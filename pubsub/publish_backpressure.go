@@ -129,7 +129,7 @@ func (x *publisher) awaitPlanLocked(ctx context.Context, to *plan, h *codec.Topi
 				w = x.addWaiterLocked(&b.waiters, w, h.Size()+size)
 				pause = measureEvery // poll, because jobs finish in any order and do not all signal progress
 			case !x.backlogHasSpaceLocked(b, 0):
-				// The members are the bottleneck, or waiting would delay another receiver.
+				// Drop the copy: the members are the bottleneck, or waiting would delay another receiver.
 				to.fullGroups = append(to.fullGroups, g)
 			}
 		}

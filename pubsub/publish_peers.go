@@ -189,7 +189,7 @@ func (x *publisher) reconcileLocked() {
 	if !x.node.IsObserver() {
 		x.peerLocked(x.self())
 	}
-	// If this node was suspended, members may have forgotten it and stopped notifying it.
+	// Detect a suspend, during which members may have forgotten this node and stopped notifying it.
 	now := time.Now().Round(0)
 	slept := !x.lastCheck.IsZero() && now.Sub(x.lastCheck) > sleepTime
 	x.lastCheck = now
