@@ -96,7 +96,8 @@ func (g *HTTPServer) acquireFeed(id, pattern string) *feed {
 		f.users++
 		return f
 	}
-	if len(g.feeds.all) >= g.limits.streams { // the caller holds a stream slot but no feed, so at least one feed is idle
+	// Evict an idle feed. There is at least one, because the caller holds a stream slot but no feed yet.
+	if len(g.feeds.all) >= g.limits.streams {
 		g.feeds.endOldestLocked()
 	}
 	ctx, cancel := context.WithCancel(context.Background())

@@ -161,7 +161,8 @@ func (g *HTTPServer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	w.Header().Set("Cache-Control", "no-store")
 	w.Header().Set("X-Content-Type-Options", "nosniff")
 	c.extendWriteDeadline()
-	if r.ContentLength != 0 { // net/http also reads part of a body that no handler wants
+	// Set the deadline here, because net/http reads part of a body even if no handler does.
+	if r.ContentLength != 0 {
 		_ = http.NewResponseController(w).SetReadDeadline(time.Now().Add(g.limits.body))
 	}
 	g.stats.requests.Add(1)
@@ -209,7 +210,8 @@ func (g *HTTPServer) Close() (err error) {
 		g.mu.Unlock()
 		defer time.AfterFunc(g.limits.drain, g.stop).Stop()
 		ctx, cancel := context.WithTimeout(context.Background(), g.limits.drain+g.limits.closeGrace)
-		// Shutdown alone would wait for connections that never send a request, and would not wait for websockets.
+		// Stop waiting as soon as all calls have returned. Shutdown alone would wait for connections that never send a
+		// request, and would not wait for websockets.
 		g.serving.Go(func() {
 			g.calls.Wait()
 			cancel()

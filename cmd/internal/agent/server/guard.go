@@ -74,7 +74,7 @@ func hostAllowed(host string, names []string) bool {
 		}
 	}
 	if ip, err := netip.ParseAddr(name); err == nil {
-		// Some browsers let any page reach loopback as 0.0.0.0.
+		// Reject 0.0.0.0, through which some browsers let any page reach loopback.
 		return !ip.Unmap().IsUnspecified()
 	}
 	name = strings.ToLower(name)

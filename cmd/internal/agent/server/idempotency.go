@@ -33,9 +33,9 @@ func (b *base) deliverKeyed(caller context.Context, d api.Delivery) (api.Result,
 	select {
 	case <-done:
 	case <-caller.Done():
-		// Return early only on a cancellation. After a timeout, the delivery's own error is more informative. If the
-		// budget for abandoned messages is exhausted, wait too, so that the delivery still counts toward the caller's
-		// limits.
+		// Return early only if the caller cancelled. After a timeout, wait for the delivery's more informative error.
+		// Also wait if the budget for abandoned messages is exhausted, so that the delivery still counts toward the
+		// caller's limits.
 		if errors.Is(caller.Err(), context.Canceled) && b.ctx.Err() == nil && b.abandoned.take(cost) {
 			abandoned <- true
 			return api.Result{}, abandonedFault(d, caller.Err())

@@ -48,7 +48,7 @@ func (c *apiCall) jobResult(ctx context.Context) (any, error) {
 	if err := job.CheckResult(); err != nil {
 		return nil, err
 	}
-	if c.gateway != nil { // the result stays in memory while a slow client reads it
+	if c.gateway != nil { // charge the result, which stays in memory while a slow client reads it
 		memory := bodyBudget{c.gateway}
 		if err := memory.Take(len(job.Result)); err != nil {
 			return nil, err

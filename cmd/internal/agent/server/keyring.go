@@ -33,7 +33,7 @@ func (k *keyring) find(token string) (_ grant, ok bool) {
 	return held.grant, ok
 }
 
-// replace keeps the existing grants of each token that keeps all its rights.
+// replace installs tokens, and invalidates the grants of each token that is removed or loses a right.
 func (k *keyring) replace(tokens Tokens) (change api.TokenChange) {
 	k.mu.Lock()
 	defer k.mu.Unlock()

@@ -16,7 +16,7 @@ type limits struct {
 	streams   int           // event streams and websockets
 	bodies    int           // bytes of bodies in memory
 	tickets   int           // unused tickets
-	queries   int           // concurrent requests of all queries, each of which may hold a reply
+	queries   int           // concurrent requests made by all queries; each request may hold a reply
 	header    time.Duration // timeout for reading a request's header
 	body      time.Duration // timeout for reading its body
 	write     time.Duration // timeout for writing a response or one event
@@ -58,8 +58,8 @@ const DefaultClients = 4096
 const callConns = 64
 
 // withClients scales the limits of a gateway to n streams. It allows twice as many connections, because all streams may
-// come from one proxy, and one address gets only half of them. It allows n tickets, because all clients may request one
-// at once after a restart.
+// come from one proxy, and one address may use only half of the connections. It allows n tickets, because all clients
+// may request one simultaneously after a restart.
 func (l limits) withClients(n int) limits {
 	l.streams, l.conns, l.tickets = n, max(l.conns, 2*(n+callConns)), max(l.tickets, n)
 	return l
