@@ -27,9 +27,8 @@ type mapping struct {
 	scope scope      // scope of the probers that can verify the mapping
 	sole  string     // the only prober that has confirmed the mapping; "" once a second has
 
-	// main makes the mapping the record's first address, which is the only one that earlier releases dial. An
-	// established member sets it only if its previous mapping had it, because such peers may already be dialing its
-	// local address.
+	// main makes the mapping the record's first address, the only one that earlier releases dial. An established member
+	// sets main only if its previous mapping was main, because such peers may already be dialing its local address.
 	main bool
 }
 
@@ -188,7 +187,7 @@ func (re *reachability) searchMapping(ctx context.Context, addr netip.AddrPort, 
 	}
 	m := mapping{ip: seen, scope: re.scopeOf(addr.Addr(), re.addresses().local)}
 	if re.isOfHost(seen) {
-		// The address belongs to another interface of this host, so it is neither a load balancer's nor forged.
+		// Skip the further checks: an address of this host is neither a load balancer's nor forged.
 		return m
 	}
 	if !re.alwaysArrives(ctx, addr, seen) {

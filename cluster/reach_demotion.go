@@ -89,7 +89,7 @@ func (re *reachability) watchOutside() {
 	var retry time.Time // earliest time to retry an unverified check
 	var asked []prober
 	checked := time.Now()
-	var changed <-chan struct{} // nil while a check is outstanding, so that awaitPoll polls
+	var changed <-chan struct{} // nil makes awaitPoll poll instead of waiting for a change
 	for re.awaitPoll(changed, checked) {
 		changed = n.view.nextVersion()
 		n.mu.RLock()
@@ -130,7 +130,7 @@ func (re *reachability) watchOutside() {
 		default:
 			continue
 		}
-		changed = nil // the result may require further checks
+		changed = nil // poll, because the result may require further checks
 		if time.Now().After(retry) {
 			retry = time.Now().Add(backoff.Next())
 		}
@@ -224,7 +224,7 @@ func (re *reachability) askProbers(probers []prober) (*failure, error) {
 	}
 	f := &failure{proberReport: last, probers: len(byName)}
 	if mapped.scope == f.scope && !re.isOutweighed(f) {
-		// The probers in the mapped address's scope can no longer reach it.
+		// Withdraw the mapped address, because the probers in its scope can no longer reach it.
 		if err := re.dropMapping(mapped.ip); err != nil {
 			return nil, err
 		}

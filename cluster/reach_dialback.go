@@ -199,7 +199,7 @@ func (re *reachability) serveCheck(conn *control.Conn, stream *mlnet.ControlStre
 		return n.homeServer.refuse(conn, wire.RefusedPermanently, "the node is a leaf")
 	}
 	if n.identity != nil && (check.Key != "" || check.Addr.IsValid() && check.Addr.Addr() != from.Addr()) {
-		// The dial targets a host other than the caller's, so a series of them could be a port scan.
+		// Limit the rate of dials to hosts other than the caller's, which could serve as a port scan.
 		peer, err := n.identity.Peer(stream.TLS)
 		if err != nil {
 			return err
