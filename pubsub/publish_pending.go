@@ -43,8 +43,8 @@ type heldMessage struct {
 	route  *route       // the route when the message was published
 	groups []string     // groups that have received the message or counted it as missed
 
-	// isCounted prevents counting the message twice in Stats.Dropped. It is set if a drop is, or would be, counted for
-	// a known subscriber. No drop is then counted for subscribers that the topic directory has yet to report.
+	// isCounted is set if Stats.Dropped counts, or would count, a drop of the message for a known subscriber. A drop
+	// for subscribers that the topic directory has yet to report is then not counted again.
 	isCounted bool
 }
 
@@ -244,7 +244,8 @@ func (x *publisher) releaseToNodeLocked(p *peer, m *heldMessage) {
 	case m.head.Ack != 0: // Acked messages are not delivered late, because the caller may have retried
 		p.noteGap(m.head.Topic, 1)
 		x.stats.Dropped++
-	case m.kept != nil && len(m.kept.body) > 0 && !p.extended: // skip it: an older peer would deliver the later replay as a duplicate
+	// Skip a retained message for an older peer, which would deliver the later replay as a duplicate.
+	case m.kept != nil && len(m.kept.body) > 0 && !p.extended:
 	default:
 		_, _ = x.queueLocked(p, &m.head, m.body, m.kept, false) // a failure is recorded as a drop
 	}
@@ -279,7 +280,8 @@ func (x *publisher) reportMissedLocked(p *peer, topic string, m *missedMessages)
 		q := x.groupQueueLocked(g.name)
 		q.unreported += count
 		q.unreportedTopic = topic
-		for _, other := range x.peers { // another member may hold the same count, and the group must be told only once
+		// Tell the group only once, even if another member holds the same count.
+		for _, other := range x.peers {
 			other.held.noteReported(topic, g.name, count)
 		}
 		x.declared.held.noteReported(topic, g.name, count)

@@ -253,8 +253,8 @@ func (x *publisher) queueGapsLocked(p *peer) {
 	p.gaps = nil
 	for topic, count := range gaps {
 		if count == 0 || topic != "" && !x.mayReceive(p, "", topic) {
-			// A zero count only schedules the replay of a retained message. Topics that the policy denies to the peer
-			// are not reported.
+			// Send no gap if the policy denies the peer this topic, or for a zero count, which only schedules the
+			// replay of a retained message.
 			continue
 		}
 		h := codec.TopicHead{Kind: codec.TopicGap, Topic: topic}

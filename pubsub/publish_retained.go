@@ -43,8 +43,8 @@ func (k *keptMessages) remove(i int) {
 	k.all = slices.Delete(k.all, i, i+1)
 }
 
-// replace retains a message instead of the previous one for its topic, if the quotas allow it. isNew is false if both
-// the old and the new body are non-empty.
+// replace retains a message instead of the previous one for its topic, if the quotas allow it. isNew is true unless one
+// non-empty body replaces another.
 func (k *keptMessages) replace(h codec.TopicHead, body []byte) (m *keptMessage, isNew bool, err error) {
 	i := k.find(h.Topic)
 	var old []byte
@@ -119,7 +119,8 @@ func (x *publisher) keepLocked(h codec.TopicHead, body []byte, route *route) (*k
 	}
 	for _, p := range x.peers {
 		switch {
-		case p.have == 0 || p.subscribesTo(h.Topic, 0): // the peer receives the stamp after its first fetch, or with the message
+		// The peer will receive the stamp after its first fetch, or with the message.
+		case p.have == 0 || p.subscribesTo(h.Topic, 0):
 		case !x.getsAllStamps(p):
 		case p.presence == alive:
 			// The peer does not subscribe, but may retain an older message on the topic.
@@ -140,7 +141,8 @@ func (x *publisher) getsAllStamps(p *peer) bool {
 func (x *publisher) supersede(topic string, stamp uint64) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	if stamp <= math.MaxInt64 { // no clock can produce a larger value, and the next stamp must not overflow
+	// Ignore a stamp that no clock can produce, so that the next stamp cannot overflow.
+	if stamp <= math.MaxInt64 {
 		x.kept.stamp = max(x.kept.stamp, stamp)
 	}
 	if i := x.kept.find(topic); i >= 0 && x.kept.all[i].head.Stamp < stamp {

@@ -89,7 +89,8 @@ func (x *publisher) newRouteLocked(topic string) *route {
 	groups := make(map[string]*groupRoute)
 	for p := range x.candidatesLocked(topic) {
 		if p.presence == down && p.hasUnknownPatterns() {
-			// The peer's subscriptions are unknown, so its missed messages are matched against them when it returns.
+			// The peer's subscriptions are unknown, so count the message as missed. It is matched when the peer
+			// returns.
 			r.down = append(r.down, p)
 			r.downNames = append(r.downNames, p.name)
 		}

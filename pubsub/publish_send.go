@@ -60,7 +60,8 @@ func (s *sender) run() {
 			continue
 		}
 		failures++
-		if failures > 2 { // one or two failures may be just a broken connection that is reestablished
+		// Tolerate two failures, which may only mean that a broken connection is being reestablished.
+		if failures > 2 {
 			s.mu.Lock()
 			p.failingUntil = time.Now().Add(2*retry.Max + 3*s.roundTripToLocked(p))
 			s.mu.Unlock()
@@ -76,7 +77,7 @@ func (s *sender) awaitWork() bool {
 	for p.ctx.Err() == nil {
 		s.mu.Lock()
 		if p.presence == alive && len(p.batches) == 0 {
-			// Drop counts are usually sent with the next message, but there may not be one.
+			// Send any drop counts now, because there may be no next message to carry them.
 			s.queueGapsLocked(p)
 		}
 		hasWork := p.presence == alive && len(p.batches) > 0
