@@ -27,7 +27,7 @@ func (c *apiCall) answer(ctx context.Context) (any, error) {
 	if err := c.readBody(c.r.Body, 0); err != nil {
 		return nil, err
 	}
-	// Treat an empty body as no result, because the clients of this route cannot express the difference.
+	// Treat an empty body as no result, because this route's clients cannot distinguish the two.
 	a := api.Answer{Reply: c.body, NoResult: len(c.body) == 0}
 	if c.failed {
 		a = api.Answer{Err: cmp.Or(string(c.body[:min(len(c.body), api.MaxReason)]), "failed without a reason")}

@@ -31,7 +31,7 @@ type localListener struct {
 func (l *localListener) Accept() (net.Conn, error) {
 	conn, err := l.Listener.Accept()
 	limit, isLimited := openfiles.Limit()
-	if sockerr.NoFiles(err) { // package http retries
+	if sockerr.NoFiles(err) { // only log: package http retries Accept
 		l.log.Error("cannot accept local clients, because the agent is out of file descriptors; "+sockerr.RaiseFiles, "limit", limit, "err", err)
 	}
 	if err != nil || !isLimited || l.admit(conn, limit) {

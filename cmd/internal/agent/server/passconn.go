@@ -78,8 +78,8 @@ func (p *passedConn) Close() error {
 	return p.UnixConn.Close()
 }
 
-// acceptFor passes incoming connections to the caller until it disconnects. They are the connections that reach the
-// gossip port and ask for the caller's port.
+// acceptFor passes the caller the connections that arrive at the gossip port and ask for the caller's port. It returns
+// when the caller disconnects.
 func (c *apiCall) acceptFor(ctx context.Context) (any, error) {
 	router := c.agent.Router()
 	if router == nil || !socket.PassesDescriptors {

@@ -65,8 +65,8 @@ func (c *apiCall) requestAll(ctx context.Context) (any, error) {
 	}
 	defer c.gateway.queries.give(slots)
 
-	// Replace ctx, because its timeout applies to each node rather than to the whole query. A query can take long, so
-	// it stops if its token is invalidated.
+	// Replace ctx, because its timeout is meant for each node rather than for the whole query. A query can run for
+	// long, so cancel it if its token is invalidated.
 	ctx, cancel := context.WithCancel(c.r.Context())
 	defer cancel()
 	defer context.AfterFunc(c.validity, cancel)()

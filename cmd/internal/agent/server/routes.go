@@ -172,9 +172,8 @@ func (c *apiCall) findRoute() (allowed []string) {
 	return allowed
 }
 
-// matchPath compares segments verbatim and unescapes only parameters. Unlike with http.ServeMux, no escape, dot or
-// doubled slash leads to a route or a redirect. A job ID, or a topic at the end of a path, may contain slashes,
-// because proxies decode %2F.
+// matchPath compares segments verbatim and unescapes only parameters. Unlike http.ServeMux, it never cleans or
+// redirects a path. A job ID, or a topic at the end of a path, may contain slashes, because proxies decode %2F.
 func matchPath(pattern string, segments []string) (url.Values, bool) {
 	last := strings.Count(pattern, "/")
 	if strings.HasSuffix(pattern, "/{"+api.ParamTopic+"}") && len(segments) > last {
