@@ -90,7 +90,8 @@ func (re *reachability) resolveAgain(present netip.Addr) netip.Addr {
 		return present
 	}
 
-	// A DNS response may briefly lack one IP family, and some providers park names at a loopback address.
+	// Accept only a global address of the same IP family. A DNS response may briefly lack one family, and some
+	// providers park names at loopback.
 	i := slices.IndexFunc(ips, func(ip netip.Addr) bool { return ip.Is4() == present.Is4() && ip.IsGlobalUnicast() })
 	if i < 0 || slices.Contains(ips, present) {
 		return present
@@ -252,7 +253,7 @@ func (h *hostNetwork) isWatched() bool { return h.watch.IsLive() }
 // node stops. With OS notifications, frequent polling lasts only a few seconds after each change.
 func (h *hostNetwork) polls() func() bool {
 	n := h.node
-	const settleTime = familyPoll + 2*time.Second // the list of interfaces is cached for a second
+	const settleTime = familyPoll + 2*time.Second // the margin covers the interface list's one-second cache
 	changed := h.changed.Next()
 	latest := time.Now()
 	return func() bool {

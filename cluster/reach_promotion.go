@@ -44,7 +44,7 @@ func (re *reachability) awaitDialable() {
 				// The refusal has already referred the joining node to members.
 				continue
 			}
-			if now := n.view.version(); now != lists { // the leaf may have had a home in the meantime
+			if now := n.view.version(); now != lists { // restart the wait, because the leaf may have had a home meanwhile
 				homeless = time.Now()
 				lists = now
 			}

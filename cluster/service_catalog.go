@@ -134,7 +134,7 @@ func (c *catalog) answerTime(r *roster.Record) time.Duration {
 	} else if r != nil && r.Key != n.key {
 		roundTrip, _ = n.transport.RoundTrip(r.Key)
 	}
-	if r != nil && r.Leaf { // only the leaf's homes know its round-trip time
+	if r != nil && r.Leaf { // allow extra time, because only its homes know a leaf's round trip
 		return 2*answer + 2*roundTrip
 	}
 	return max(answer, 2*roundTrip)
@@ -157,7 +157,9 @@ func (c *catalog) sendAnswer(to *roster.Record, q codec.ServiceQuery, stream boo
 	switch {
 	case err != nil:
 		// The answer could not be encoded or signed, which is counted below.
-	case stream: // half of the peer's timeout is for connecting, and half for sending the largest possible set
+	// Allow half of the peer's timeout for connecting. The other half is for sending, and is scaled by the answer's
+	// size.
+	case stream:
 		half := 2 * c.answerTime(to)
 		ctx, cancel := context.WithTimeout(n.ctx, half+half*time.Duration(len(msg))/codec.MaxServiceSet)
 		defer cancel()
