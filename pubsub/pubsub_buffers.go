@@ -48,7 +48,8 @@ func (x *subscriber) shareLocked(r *run, subs []*Subscription) {
 	r.memory = x.memory
 	r.holders.Store(int32(len(subs)))
 	for !x.memory.Take(r.cost()) {
-		if !x.shrinkFullestLocked() { // all queues are empty, so the memory is held by running handlers
+		// Every queue is empty, so running handlers hold the memory. Exceed the budget.
+		if !x.shrinkFullestLocked() {
 			x.memory.Force(r.cost())
 			break
 		}

@@ -199,7 +199,8 @@ func (x *subscriber) serveResults(ctx context.Context, from instance, confirmed 
 
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if confirmed <= q.sent { // a higher number refers to an earlier queue that this node has evicted
+	// Ignore a higher number, which refers to an earlier queue that this node has evicted.
+	if confirmed <= q.sent {
 		q.forgetBelowLocked(confirmed)
 	}
 	if !q.replied.IsZero() {

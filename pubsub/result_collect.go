@@ -145,7 +145,8 @@ func (x *publisher) collect(ctx context.Context, p *peer, confirmed uint64) {
 
 		x.mu.Lock()
 		switch {
-		case ctx.Err() != nil: // a newer collect goroutine may be running, and will receive these results again
+		// Discard the results. A newer collect goroutine may be running, and will receive them again.
+		case ctx.Err() != nil:
 		case err != nil:
 			p.failResults(unicast.ErrForgotten) // the peer has closed its Topics
 		default:
@@ -190,7 +191,7 @@ func (x *publisher) collectOne(ctx context.Context, p *peer, ack uint64) (handle
 		if errors.Is(e, context.DeadlineExceeded) { // the handler is still running
 			return "", failure(p.name, unicast.Unknown, context.DeadlineExceeded)
 		}
-		// Even if this call was not delivered, the message was.
+		// The outcome is at least UNKNOWN, because the message was delivered even if this call was not.
 		return "", failure(p.name, max(e.Outcome, unicast.Unknown), e.Err)
 	}
 	if len(reply) != 1 {
@@ -215,7 +216,8 @@ func interpret(node string, outcome codec.TopicOutcome) (handledBy string, err e
 		return "", failure(node, unicast.NotDelivered, ErrUnseen)
 	case codec.TopicPartlyUnseen:
 		return "", failure(node, unicast.Unknown, ErrUnseen)
-	case codec.TopicLagged: // other subscriptions on that node may have handled the message
+	// The outcome is unknown, because other subscriptions on that node may have handled the message.
+	case codec.TopicLagged:
 		return "", failure(node, unicast.Unknown, ErrLagged)
 	}
 	return "", failure(node, unicast.Unknown, unicast.ErrForgotten)

@@ -384,7 +384,7 @@ func (s *Subscription) handleUntilError(ctx context.Context, r *run, rest *curso
 		m.Body, rest.bodies = codec.CutTopicBody(rest.bodies)
 		rest.count--
 		if r.buffer != nil && !s.borrows {
-			// The handler may retain the body, but the buffer will be reused.
+			// Copy the body, because the handler may retain it and the buffer will be reused.
 			m.Body = bytes.Clone(m.Body)
 		}
 		switch err := handler(ctx, m); {
