@@ -108,7 +108,9 @@ func (n *Node) listedErrorLocked(node string, services ...string) error {
 		if r.Status == roster.Left {
 			e.Err = ErrLeft
 		} else if r.CertificateErr == nil && (why.Node == node || n.isAloneLocked()) {
-			e.Refusal = why // not set while other members respond, since the node may simply have crashed
+			// Blame a refusal only if it came from that node or no member responds. Otherwise, the node may simply have
+			// crashed.
+			e.Refusal = why
 			e.NoHome = n.homes.isHomelessLocked()
 		}
 		return e
@@ -139,7 +141,8 @@ func noServiceError(r *roster.Record, service string) *LookupError {
 	e := &LookupError{Node: r.Name, Service: service, Instance: r.Instance, Elsewhere: r.Advertised(service), Err: ErrNoService}
 	for name := range r.ServiceNames {
 		e.More++
-		if e.More <= len(r.Services)+maxOffers { // the remaining names sort after these
+		// Keep only the first names, because the remaining ones sort after them.
+		if e.More <= len(r.Services)+maxOffers {
 			e.Offers = append(e.Offers, name)
 		}
 	}
@@ -285,7 +288,7 @@ func (n *Node) Overdue(service string) map[string]error {
 	if codec.IsGroup(service) {
 		group, service = service, groupService(service)
 	}
-	if !n.settings.FetchOnDemand || group != "" && service == "" { // tags are in the metadata
+	if !n.settings.FetchOnDemand || group != "" && service == "" { // a tag group needs no fetch
 		return nil
 	}
 	var late []*roster.Record

@@ -183,7 +183,7 @@ func (s *Shared) CaughtUp() bool { return s.state.CaughtUp() }
 func (s *Shared) Close() error {
 	s.closed.Store(true)
 	s.state.Close()
-	_ = s.node.sharing.announce("") // a node that has stopped has nothing to withdraw
+	_ = s.node.sharing.announce("") // the error is harmless: a stopped node has nothing to withdraw
 	return nil
 }
 
@@ -278,7 +278,7 @@ func (s *sharing) drain(ctx context.Context, goodbyeTime time.Duration) error {
 	}
 	ctx, cancel := await.Share(ctx, s.drainShare(ctx, goodbyeTime))
 	defer cancel()
-	flushing, cancel := await.Share(ctx, 0.5) // flushing is optional, because peers can fetch the changes later
+	flushing, cancel := await.Share(ctx, 0.5) // flushing gets only half, because peers can fetch the changes later
 	defer cancel()
 	if err := s.Drain(ctx); err != nil {
 		return wiring.DataLoss(fmt.Errorf("cluster: leave: %w", err))

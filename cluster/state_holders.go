@@ -35,7 +35,7 @@ func (s *sharing) needHolders(state string, timeout time.Duration) (known bool) 
 	defer n.mu.RUnlock()
 	switch {
 	case n.selfLocked().Leaf && !n.presence.hasListLocked():
-		return true // without a home, all members appear to be down
+		return true // track nothing yet, because without a home all members appear to be down
 	case hasWriter:
 		return !n.demand.isAwaitedLocked(holders)
 	}
