@@ -147,7 +147,8 @@ func (c *Client) allMembers(ctx context.Context) (api.Audience, error) {
 // groupMembers lists a group through Recipients, which applies the agent's policy on who may join the group.
 func (c *Client) groupMembers(ctx context.Context, to api.SendOptions) (api.Audience, error) {
 	r, err := c.Recipients(ctx, to)
-	if f, ok := errors.AsType[*api.Fault](err); ok && f.Code == api.CodeEmptyGroup { // the agent's error message mentions the cp command, so replace it
+	// Replace the agent's empty-group error, whose text mentions the cp command.
+	if f, ok := errors.AsType[*api.Fault](err); ok && f.Code == api.CodeEmptyGroup {
 		empty := api.Failed(f.Code, api.NotDelivered, "request to "+display.Word(to.Node), "the group has no live member", api.Advise("see %s", api.Command("members")), f)
 		empty.Denied, err = f.Denied, empty
 	}
