@@ -17,7 +17,7 @@ func (b *base) deliverFor(ctx context.Context, caller rights.Rights, d api.Deliv
 	if !caller.IsScoped() {
 		return b.deliver(ctx, d)
 	}
-	if d.Key != "" { // not bound to the token, because a retry may use a new one
+	if d.Key != "" { // do not bind the key to the token, because a retry may use a new token
 		d.Put.PlainKey = d.Key
 		d.Key = protocol.BindKey(d.Kind, d.Topic, d.Key)
 	}
@@ -61,7 +61,8 @@ func (b *base) jobFor(ctx context.Context, caller rights.Rights, call api.JobCal
 	switch {
 	case job.IsBehind: // hide the earlier message, which may be on another topic
 		job.Why = "behind an earlier message"
-	// No handler has run, so Why comes from the agent. PlainWhy omits its suggestion of similar names.
+	// No handler has run, so Why comes from the agent. Use PlainWhy, which omits the agent's suggestion of similar
+	// names.
 	case job.Attempts == 0 && job.Reason != api.StateFailed:
 		job.Why = cmp.Or(job.PlainWhy, job.Why)
 	}

@@ -18,9 +18,9 @@ import (
 // tickets manages single-use credentials, each of which authenticates one stream. They exist because browsers cannot
 // add a header to an EventSource or a WebSocket, and the token must stay out of URLs, which are logged.
 //
-// An EventSource reconnects to the same URL, so a used ticket must be able to resume its stream. It must also be
-// useless to anyone who finds it in a log. The stream's event IDs therefore begin with a second secret, the resume key,
-// which the browser returns in the Last-Event-ID header.
+// An EventSource reconnects to the same URL, so a used ticket must be able to resume its stream. But the ticket alone
+// must be useless to anyone who finds it in a log. The stream's event IDs therefore begin with a second secret, the
+// resume key, which the browser returns in the Last-Event-ID header.
 //
 // Tickets are looked up by their hash, so the timing of a lookup reveals nothing about valid tickets.
 type tickets struct {
@@ -170,7 +170,7 @@ func (c *apiCall) ticket(context.Context) (any, error) {
 }
 
 func (c *apiCall) ticketRights() (none rights.Rights, err error) {
-	// The body is unused, but ignoring one that contains scopes would grant more than was requested.
+	// Reject scopes in the otherwise unused body, because ignoring them would grant more than was requested.
 	body, _ := io.ReadAll(io.LimitReader(c.r.Body, maxScopeBytes))
 	if bytes.Contains(body, []byte(paramScope)) {
 		return none, usage("put scopes in the query, not the body, as in /v1/tickets?scope=subscribe+orders.*")

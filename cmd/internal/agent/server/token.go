@@ -26,7 +26,7 @@ type Tokens map[secret]rights.Rights
 // It ignores what editors, secret stores and env files add around a token: a byte order mark, white space and quotes.
 // Lines may end with LF, CRLF or CR.
 //
-// The warnings list up to 16 lines whose token has all rights and does not look random. Neither they nor the error
+// The warnings list up to 16 lines whose token has all rights and does not look random. Warnings and errors never
 // contain a token.
 func ParseTokens(text string) (_ Tokens, warnings []string, _ error) {
 	scopes := make(map[secret][]rights.Scope)

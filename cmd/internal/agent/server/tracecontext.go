@@ -21,9 +21,9 @@ func isTraceParent(value string) bool {
 	return version != "ff" && (version != "00" || more == "") && strings.Trim(trace, "0") != "" && strings.Trim(parent, "0") != ""
 }
 
-// withTraceContext adds the W3C trace context of r to h. A proxy may have set it without the client's knowledge, so
-// it never fails a call. If traceparent is malformed, repeated or already in h, both it and tracestate are omitted. A
-// tracestate that is too large is also omitted.
+// withTraceContext adds the W3C trace context of r to h. An invalid context never fails the call, because a proxy may
+// have set it without the client's knowledge. If traceparent is malformed, repeated or already in h, both it and
+// tracestate are omitted. A tracestate that is too large is also omitted.
 func withTraceContext(h codec.Headers, r *http.Request) codec.Headers {
 	if parents := r.Header.Values("traceparent"); len(parents) != 1 || !isTraceParent(parents[0]) {
 		return h

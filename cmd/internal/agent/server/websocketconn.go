@@ -210,8 +210,8 @@ func (c *websocketConn) giveUp() {
 	_ = c.Close()
 }
 
-// answersPing reports whether the client answers a ping. On failure it waits out the whole timeout, even if the ping
-// could not be written.
+// answersPing reports whether the client answers a ping. Even if the ping cannot be written, it waits out the whole
+// timeout, giving other traffic time to make progress.
 func (c *websocketConn) answersPing() bool {
 	ctx, cancel := context.WithTimeout(c.ctx, c.limits.write)
 	defer cancel()

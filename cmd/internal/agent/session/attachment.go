@@ -221,7 +221,7 @@ func (a *attachment) finish(err error) {
 }
 
 func (a *attachment) Offer(seq uint64, m *api.Message, b *flush.Batch) bool {
-	if a.confirmsItself || a.life.Err() != nil { // the hub learns of a cancellation with a delay
+	if a.confirmsItself || a.life.Err() != nil { // check life here, because the hub learns of a cancellation late
 		return false
 	}
 	if a.needsReservation(m.Body) || !a.out.lockIfSpace(messageBacklog) || !a.queueLocked(seq, m) {
@@ -327,7 +327,8 @@ func (s *session) answer(f *frame.FromClient) error {
 	}
 	answer := f.Answer
 	answer.Reply, answer.Err = f.Body, answer.Err[:min(len(answer.Err), api.MaxReason)]
-	if !s.givesResults && len(f.Body) == 0 { // an older client drops its handler's reply to a stored message
+	// An older client drops its handler's reply to a stored message, so an empty body is not a result.
+	if !s.givesResults && len(f.Body) == 0 {
 		answer.NoResult = true
 	}
 	if s.FastPath != nil {
