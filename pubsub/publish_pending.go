@@ -244,8 +244,8 @@ func (x *publisher) releaseToNodeLocked(p *peer, m *heldMessage) {
 	case m.head.Ack != 0: // Acked messages are not delivered late, because the caller may have retried
 		p.noteGap(m.head.Topic, 1)
 		x.stats.Dropped++
-	// Skip a retained message for an older peer, which would deliver the later replay as a duplicate.
 	case m.kept != nil && len(m.kept.body) > 0 && !p.extended:
+		// Skip a retained message for an older peer, which would deliver the later replay as a duplicate.
 	default:
 		_, _ = x.queueLocked(p, &m.head, m.body, m.kept, false) // a failure is recorded as a drop
 	}

@@ -119,8 +119,8 @@ func (x *publisher) keepLocked(h codec.TopicHead, body []byte, route *route) (*k
 	}
 	for _, p := range x.peers {
 		switch {
-		// The peer will receive the stamp after its first fetch, or with the message.
 		case p.have == 0 || p.subscribesTo(h.Topic, 0):
+			// The peer will receive the stamp after its first fetch, or with the message.
 		case !x.getsAllStamps(p):
 		case p.presence == alive:
 			// The peer does not subscribe, but may retain an older message on the topic.

@@ -145,8 +145,8 @@ func (x *publisher) collect(ctx context.Context, p *peer, confirmed uint64) {
 
 		x.mu.Lock()
 		switch {
-		// Discard the results. A newer collect goroutine may be running, and will receive them again.
 		case ctx.Err() != nil:
+			// Discard the results. A newer collect goroutine may be running, and will receive them again.
 		case err != nil:
 			p.failResults(unicast.ErrForgotten) // the peer has closed its Topics
 		default:
@@ -216,8 +216,8 @@ func interpret(node string, outcome codec.TopicOutcome) (handledBy string, err e
 		return "", failure(node, unicast.NotDelivered, ErrUnseen)
 	case codec.TopicPartlyUnseen:
 		return "", failure(node, unicast.Unknown, ErrUnseen)
-	// The outcome is unknown, because other subscriptions on that node may have handled the message.
 	case codec.TopicLagged:
+		// The outcome is unknown, because other subscriptions on that node may have handled the message.
 		return "", failure(node, unicast.Unknown, ErrLagged)
 	}
 	return "", failure(node, unicast.Unknown, unicast.ErrForgotten)

@@ -65,8 +65,8 @@ func (x *subscriber) serveBatch(ctx context.Context, from instance, c *peerCall)
 		subs = subs[:0]
 		allowed := x.allows(ctx, r)
 		switch {
-		// Deliver to no subscription during shutdown, which the publisher has not learned of yet.
 		case allowed && x.ended && from != x.self():
+			// Deliver to no subscription during shutdown, which the publisher has not learned of yet.
 		case allowed:
 			subs = x.appendMatchingLocked(subs, r)
 		case !r.isStampOnly():
@@ -210,7 +210,7 @@ func (x *subscriber) appendMatchingLocked(subs []*Subscription, r *run) []*Subsc
 		}
 	}
 	if r.Topic == "" {
-		// Notify every subscription, because the publisher dropped messages on too many topics to list them.
+		// Notify all non-group subscriptions, because the publisher dropped messages on too many topics to list them.
 		for _, e := range x.entries {
 			add(e)
 		}
