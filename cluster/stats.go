@@ -77,9 +77,11 @@ type SharedStats struct {
 	QueuedBytes int // size of the changes queued for forwarding to other nodes
 	Links       int // connections to those nodes
 
-	Sent        uint64 // changes made at this node
-	Received    uint64 // changes merged from other nodes
-	Dropped     uint64 // batches of changes that a peer did not accept or that did not fit in the queue; they are fetched later
+	Sent     uint64 // changes made at this node
+	Received uint64 // changes merged from other nodes
+	// Dropped counts batches of changes that a peer did not accept, or that overflowed the queue. Peers fetch those
+	// changes later.
+	Dropped     uint64
 	Rejected    uint64 // batches that the policy forbade, and data that a state could not merge
 	Repairs     uint64 // fetches started because a peer may have had newer data
 	RepairBytes uint64 // bytes received by those fetches
