@@ -89,7 +89,8 @@ func (t *trustHost) Remembered() (contacts []trust.Contact) {
 func (t *trustHost) Apply() { t.n.verifier.applyIdentity() }
 
 func (t *trustHost) MergeLists(signed []byte) {
-	// Ignore errors, because the sender may be unauthenticated. A member's list also arrives as a shared state.
+	// Ignore errors, because the sender may be unauthenticated. A member's list also arrives as a shared state, where
+	// errors are logged.
 	_ = t.n.revocations.Merge(signed)
 }
 

@@ -26,7 +26,8 @@ const (
 	oldMemberGrace = 2 * time.Minute
 
 	// A node sends at most maxDirectRate broadcasts per second, which an ordinary receiver can handle. With many
-	// receivers, the rate is lowered to maxDeliveryRate deliveries per second, to protect the sender and the homes.
+	// receivers, it sends fewer (but at least minDirectRate), to stay within maxDeliveryRate deliveries per second. That
+	// limits the work of the sender and the homes.
 	maxDirectRate   = 10_000
 	minDirectRate   = 20
 	maxDeliveryRate = 200_000

@@ -261,7 +261,7 @@ func (j *joiner) answerQuery(conn *control.Conn, q wire.Query) error {
 		}
 	}
 	n.mu.RLock()
-	// During a join, report the asker as unknown, because noticeMove may be about to forget it.
+	// If this node may be changing clusters, report the asker as unknown, because noticeMove may be about to forget it.
 	view.KnowsAsker = j.knowsLocked(q.Asker) && !(isJoining && len(j.formerPeers) > 0)
 	isMoving := j.mayBeMovingToLocked(q.Asker)
 	n.mu.RUnlock()

@@ -224,7 +224,7 @@ func (hs *homeServer) notifyClientsLocked(previous, replaced, r *roster.Record) 
 		// Only something local has changed, such as the fetched services.
 		return
 	}
-	// Resend the record, because a client that connected while it was forgotten or presumed may lack it.
+	// A client that connected while the instance was forgotten or presumed failed may lack the record, so resend it.
 	if previous != nil && (previous.Forgotten || previous.Presumed) {
 		before.stamp = 0
 	}

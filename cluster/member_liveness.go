@@ -23,10 +23,10 @@ import (
 //     successful check emits EventJoined.
 //   - After a successful check, a few members exchange state with the instance, so that it sees the report and
 //     refutes it.
-//   - After a failed check, they stop, EventFailed is emitted if the instance was alive, and the rejoin loop dials
-//     it.
-//   - When memberlist considers the instance alive again (NotifyJoin), they stop, and EventJoined is emitted if it
-//     had failed.
+//   - After a failed check, the checks stop and the rejoin loop dials the instance. EventFailed is emitted if the
+//     instance was alive.
+//   - When memberlist considers the instance alive again (NotifyJoin), the checks stop. EventJoined is emitted if
+//     the instance had failed.
 
 const (
 	// maxChecks limits the concurrent checks. Further instances wait, and stay listed as alive.
