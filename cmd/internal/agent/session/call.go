@@ -166,8 +166,8 @@ func (c *clientCall) stored(stored api.Stored) {
 	s.unlockAfterResult(isLast)
 }
 
-// unlockAfterResult unlocks and flushes the output. isLast means that no other call is open. Otherwise the write is
-// left to the output's goroutine, so that the results of calls that finish together share one write.
+// unlockAfterResult unlocks and flushes the output. If no other call is open (isLast), it writes immediately. Otherwise
+// it leaves the write to the output's goroutine, so that calls that finish together share one write.
 func (s *session) unlockAfterResult(isLast bool) {
 	if !isLast {
 		s.out.unlockAndFlushSoon()
@@ -183,7 +183,7 @@ func (c *clientCall) fail(member string, err error) {
 		c.finish(frame.FromAgent{Type: frame.TypeFault, Node: member, Error: f})
 		return
 	}
-	// The output of a failed command can be as large as a reply, so it has the same bounds on memory.
+	// A failed command's output can be as large as a reply, so park it under the same memory limits.
 	failure := parkedReply{to: s, ref: c.ref, member: member, body: f.Output, fault: f}
 	f.Output = nil
 	defer s.work.done()

@@ -13,8 +13,8 @@ import (
 )
 
 // An attempt is a send or request on the fast path, which handles only success. If the attempt fails or the client
-// cancels it, the slow path adopts it as its own first attempt. The rules for waiting, for keys and for the wording
-// of faults are thus implemented only once.
+// cancels it, the slow path takes it over as its own first try. Only the slow path therefore needs the rules for
+// waiting, keys and the wording of faults.
 type attempt struct {
 	call     *clientCall
 	fast     unicast.Call
@@ -55,7 +55,7 @@ func (s *session) mayStart(f *frame.FromClient, timeout time.Duration) bool {
 	case f.CheckOptions(f.Type) != nil: // the slow path reports the error
 		return false
 	}
-	return timeout <= time.Hour // longer timeouts must go through Check
+	return timeout <= time.Hour // the slow path validates longer timeouts
 }
 
 func (c *clientCall) start(f *frame.FromClient, timeout time.Duration) bool {
@@ -129,7 +129,7 @@ func (a *attempt) Started() time.Time { return a.begun }
 
 func (a *attempt) Await(ctx context.Context) (api.Result, error) {
 	defer context.AfterFunc(ctx, func() {
-		if ctx.Err() == context.Canceled { // the mailbox watches the deadline itself
+		if ctx.Err() == context.Canceled { // forward only cancellations, because the mailbox watches the deadline itself
 			a.fast.Cancel()
 		}
 	})()

@@ -63,12 +63,12 @@ func (s *session) watchHeartbeat() {
 		writtenBefore := written
 		written = s.out.writtenBytes()
 		sawInput, reader := s.heartbeat.sawInput.Swap(false), s.heartbeat.reader.Load()
-		// Ping a client whose frames are blocked, or it would consider the agent dead.
+		// Ping a client whose frames are blocked on memory, or the client would consider the agent dead.
 		if reader == awaitsMemory && !s.IsLocal && ticks%pingTicks == 0 && written > pingedAt {
 			pingedAt = written
 			s.send(frame.FromAgent{Type: frame.TypePing})
 		}
-		// While the session is not reading, the client's answer may be waiting in the connection.
+		// Do not count silence while the session is not reading, because the client's answer may be waiting unread.
 		if sawInput || reader == awaitsMemory || reader == awaitsOutput && written > writtenBefore {
 			silentTicks = 0
 			s.thaw()

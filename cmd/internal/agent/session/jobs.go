@@ -9,7 +9,7 @@ import (
 	"github.com/parley-mesh/parley/internal/control/frame"
 )
 
-// jobs is a session's state for job frames. Waits do not count against the limit on calls, which they could fill for
+// jobs is a session's state for job frames. Waits do not count against the limit on calls, because they can last for
 // hours.
 type jobs struct {
 	mu    sync.Mutex
@@ -137,7 +137,7 @@ func (c *jobCall) run(ctx context.Context, asked api.JobCall) (err error) {
 }
 
 func (c *jobCall) sendLarge(id string) error {
-	c.jobs.largeSlot <- struct{}{} // the current holder returns when the session closes
+	c.jobs.largeSlot <- struct{}{} // cannot block forever: the holder returns when the session closes
 	defer func() { <-c.jobs.largeSlot }()
 	c.release()
 	for c.awaitValueSpace(c.ctx) == nil {

@@ -25,8 +25,8 @@ const (
 // alone is not enough, because it always admits a client's first frame. That would allow a megabyte for each of
 // thousands of clients.
 //
-// Frames get their reservations in arrival order. Stalled clients may keep half of the pool indefinitely. Stalled
-// clients beyond that are evicted when a frame cannot get a reservation.
+// Frames get their reservations in arrival order. Stalled clients may keep half of the pool indefinitely. When a frame
+// does not fit, stalled clients are evicted until they hold no more than half.
 type largePool struct {
 	limit int
 	seed  maphash.Seed

@@ -98,7 +98,7 @@ func (u *mapUse) entries(ctx context.Context) iter.Seq2[api.MapEntry, error] {
 	switch {
 	case u.kind == frame.TypeMapList:
 		return u.List(ctx, u.prefix)
-	case u.isAgain: // 15 s by default, because nodes on a LAN take up to 10 s to redial a missing node
+	case u.isAgain: // the default grace of 15 s covers the 10 s that LAN nodes may take to redial
 		return u.WatchAgain(ctx, u.prefix, 3*min(u.timeout, maxGrace/3))
 	}
 	return u.Watch(ctx, u.prefix)
