@@ -47,7 +47,7 @@ type lane struct {
 	waiting, spare laneBatch
 	state          laneState
 
-	// stuckSince is the start time of a quiet push that timed out. A later successful push clears it. Only the lane's
+	// stuckSince is the start time of the first of consecutive quiet pushes that timed out, or zero. Only the lane's
 	// goroutine uses it.
 	stuckSince time.Time
 

@@ -62,8 +62,8 @@ func (s *session) checkMapUse(f *frame.FromClient) (*mapUse, error) {
 	return u, err
 }
 
-// awaitMap calls the function then exactly once. The call happens in the map's lane when the map is ready, or earlier
-// with an error on a timeout or cancellation. size is the frame's memory that s.calls has not counted.
+// awaitMap calls the callback exactly once: in the map's lane when the map is ready, or earlier with an error on a
+// timeout or cancellation. size is the frame's memory that s.calls has not counted.
 func (s *session) awaitMap(ctx context.Context, u *mapUse, size int, then func(api.MapState, error)) {
 	waiting, cancel := context.WithTimeout(ctx, u.timeout)
 	late := func() error {

@@ -13,8 +13,10 @@ const assuredBytes = 64 << 10
 // that the node's own queues always have capacity. It is partitioned by use, so that clients that do not read cannot
 // block the calls of others.
 type Memory struct {
-	bodies  *budget.Budget // for calls and quiet messages; when exhausted, calls are refused and quiet messages are not read
-	frames  *budget.Budget // for output to clients; when exhausted, messages wait in their queues and replies are parked
+	// bodies is for calls and quiet messages. When it is exhausted, calls are refused and quiet messages are not read.
+	bodies *budget.Budget
+	// frames is for output to clients. When it is exhausted, messages wait in their queues and replies are parked.
+	frames  *budget.Budget
 	replies replyBuffer
 
 	remote        atomic.Int64 // number of remote sessions; see admission.go

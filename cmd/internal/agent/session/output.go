@@ -130,7 +130,7 @@ func (o *output) awaitWritten(ctx context.Context) bool {
 	o.flushSoon()
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if len(o.large) > 0 { // the encoded size of a large frame is not known in advance
+	if len(o.large) > 0 { // wait for large frames separately, because their encoded size is not known in advance
 		last := o.large[len(o.large)-1]
 		if !o.awaitLocked(ctx, func() bool { return last.isWritten }) {
 			return false

@@ -136,7 +136,7 @@ func (p *replyBuffer) take(o *output, size int) (stalest *output) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	fits := p.memory.Fits(size + p.large.used())
-	if !fits { // the account is not empty, so some output has a parked reply
+	if !fits { // memory is in use, so the loop finds an output with a parked reply
 		for other, read := range p.lastRead {
 			if stalest == nil || read < p.lastRead[stalest] {
 				stalest = other

@@ -72,7 +72,7 @@ func Serve(ctx context.Context, conn Conn, cfg Config) {
 	s := &session{Config: cfg, ctx: ctx, conn: conn, out: newOutput(conn, cfg.Memory)}
 	s.calls.memory = newShare(cfg.Memory.bodies)
 	if !cfg.IsLocal {
-		s.out.memory.free = 0 // there may be thousands of remote sessions
+		s.out.memory.free = 0 // charge every byte, because there may be thousands of remote sessions
 		cfg.Memory.remote.Add(1)
 		defer cfg.Memory.remote.Add(-1)
 	}
@@ -280,8 +280,8 @@ func (s *session) stop() {
 
 const goodbyeTimeout = time.Second
 
-// sendGoodbye sends the goodbye frame, which tells the client that none of its unanswered calls was started. Every
-// started call must have queued its response.
+// sendGoodbye sends the goodbye frame, which tells the client that none of its unanswered calls was started. Call it
+// only after every started call has queued its response.
 func (s *session) sendGoodbye() {
 	if s.out.awaitSpace(1) != nil { // the goodbye must not overtake a parked reply
 		return

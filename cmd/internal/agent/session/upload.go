@@ -12,8 +12,8 @@ import (
 // Memory.arriving grows as its bytes arrive. Slow frames may fill only half of that pool, so that the rest is
 // available to fast ones.
 //
-// Unfinished frames could fill Memory.arriving and deadlock. A frame that cannot grow there also queues for
-// Memory.reserved, where each reservation covers a whole frame.
+// Unfinished frames could fill Memory.arriving and deadlock. To prevent that, a frame that cannot grow there also
+// queues for Memory.reserved, where each reservation covers a whole frame.
 
 const (
 	slowTime  = time.Second // a frame that takes longer counts as slow
@@ -35,7 +35,9 @@ func quartersFor(has int, took time.Duration) int {
 type upload struct {
 	reservation *reservation // nil if the frame needs none
 	began       time.Time    // start time, advanced by time spent waiting for memory; zero before the first bytes
-	quarters    int          // lowest quartersFor so far, because data buffered during a wait would make the frame look fast
+	// quarters is the lowest result of quartersFor so far. It never rises, because data buffered during a wait would
+	// make the frame look fast.
+	quarters int
 }
 
 // admit is the frame.Gate of a remote client.

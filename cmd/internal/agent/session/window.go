@@ -86,8 +86,7 @@ func (w *calls) remove(c *clientCall) (isLast bool) {
 	return len(w.open) == 0
 }
 
-// cancel cancels the matching calls. Only the reading goroutine calls it, so none of them can be reused while it
-// runs.
+// cancel cancels the matching calls. It runs only on the reading goroutine, so no call can be reused meanwhile.
 func (w *calls) cancel(match func(*clientCall) bool) {
 	w.mu.Lock()
 	found := slices.DeleteFunc(slices.Clone(w.open), func(c *clientCall) bool { return !match(c) })
