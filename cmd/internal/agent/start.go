@@ -42,15 +42,15 @@ func Start(cfg Config) (*Agent, error) {
 	return a, nil
 }
 
-// open binds the ports and starts the node. If no gossip address is configured and the default port is in use or
-// belongs to the seed, it picks a free port, so that several agents can run on one machine.
+// open binds the ports and starts the node. Without a configured gossip address, it picks a free port if the default
+// port is in use or belongs to the seed. Several agents can thus run on one machine.
 func open(cfg Config) (*Agent, error) {
 	ports, err := openPorts(cfg)
 	if err != nil {
 		return nil, err
 	}
-	// Remove the ready file of a killed agent. That agent cannot be running, because this one holds the control
-	// socket.
+	// Remove the ready file of a killed agent. That agent cannot still be running, because this process holds the
+	// control socket.
 	if cfg.ReadyFile != "" {
 		if err := os.Remove(cfg.ReadyFile); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			ports.close()

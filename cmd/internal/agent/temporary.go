@@ -82,10 +82,11 @@ func (cfg TemporaryConfig) locate(ctx context.Context) (seeds []string, bind, ad
 	if seeds, err = cfg.discover(ctx); err != nil {
 		return nil, "", "", err
 	}
-	if cfg.Proxy != "" { // behind a proxy, the host may be unable to resolve or route to the seeds
+	// Skip the route lookup, because a host behind a proxy may be unable to resolve or reach the seeds.
+	if cfg.Proxy != "" {
 		return seeds, "0.0.0.0:0", "", nil
 	}
-	// Limit the time for DNS, so that the join can still try the remembered members. It resolves the seeds again.
+	// Limit the time for DNS, so that the join can still try the remembered members. The join resolves the seeds again.
 	if cfg.Security != nil {
 		var cancel context.CancelFunc
 		ctx, cancel = await.Share(ctx, 0.3)
@@ -97,8 +98,8 @@ func (cfg TemporaryConfig) locate(ctx context.Context) (seeds []string, bind, ad
 
 const maxDiscovered = 8
 
-// discover expands the discovery sources among the seeds. A temporary node needs their addresses in order to choose its
-// own.
+// discover expands the discovery sources among the seeds. A temporary node needs the seeds' addresses to choose its own
+// address.
 func (cfg TemporaryConfig) discover(ctx context.Context) (seeds []string, err error) {
 	for _, seed := range cfg.Seeds {
 		found := []string{seed}

@@ -10,8 +10,8 @@ import (
 	"github.com/parley-mesh/parley/internal/wiring"
 )
 
-// A leaf lists only the other leaves that it uses; see cluster.Config.LeavesOnDemand. Operations call the functions
-// in this file to fetch the nodes they need before reading the member list.
+// A leaf's member list omits the leaves that it does not use; see cluster.Config.LeavesOnDemand. Operations call the
+// functions in this file to fetch the nodes they need before reading the member list.
 
 // peekTimeout limits a lookup whose result only improves the output.
 const peekTimeout = time.Second

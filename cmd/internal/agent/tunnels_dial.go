@@ -50,7 +50,7 @@ func explainDial(ctx context.Context, own sender, to api.PortTarget, err error) 
 	c := failedCall{own, "connect", target, err}
 	reserved, isReserved := errors.AsType[*wiring.ReservedListenerError](err)
 	switch {
-	case isReserved && codec.IsGroup(to.Node): // retryable, because a member that is allowed to offer the port may still appear
+	case isReserved && codec.IsGroup(to.Node): // use a retryable code, because a member that may offer the port can still appear
 		return c.because(api.CodeEmptyGroup, "no member may offer that port: "+reserved.Error(), own.adviseOffer(reserved))
 	case isReserved:
 		return c.because(api.CodeRefused, reserved.Error(), own.adviseOffer(reserved))

@@ -52,7 +52,7 @@ func (c *apiCall) messages(ctx context.Context) (any, error) {
 			if err := s.event(rec.Type, rec.Message); err != nil {
 				return err
 			}
-			_ = c.agent.Answer(ctx, listenerID, rec.Seq, api.Answer{}) // the sender may have given up
+			_ = c.agent.Answer(ctx, listenerID, rec.Seq, api.Answer{}) // a local Answer never fails
 		}
 		return nil
 	})

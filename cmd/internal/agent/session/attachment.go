@@ -255,7 +255,7 @@ func (a *attachment) Put(ctx context.Context, ev api.ListenerEvent) bool {
 	if a.out.awaitSpace(1) != nil {
 		return false
 	}
-	_ = a.Agent.Answer(ctx, *a.listenerID.Load(), ev.Seq, api.Answer{}) // the sender may have given up
+	_ = a.Agent.Answer(ctx, *a.listenerID.Load(), ev.Seq, api.Answer{}) // a local Answer never fails
 	return true
 }
 
@@ -352,7 +352,7 @@ func (s *session) failAnswer(f *frame.FromClient, why error) {
 			failure.Err = "its reply exceeds the message size limit" // the fault's own outcome would mislead the sender
 			failure.Oversize = f.Answer.Err == ""
 		}
-		_ = s.Agent.Answer(s.ctx, id, f.Seq, failure) // the sender may have given up
+		_ = s.Agent.Answer(s.ctx, id, f.Seq, failure) // a local Answer never fails
 	}
 }
 
