@@ -128,7 +128,7 @@ func (h *Hub) newSubscriber(ctx context.Context, opts api.ListenOptions) (s *sub
 	if isStream(opts) {
 		handle, options = s.handleStreamed, append(options, s.streamOptions(h.pubsub)...)
 	}
-	s.mu.Lock() // keeps a handler from running before s.sub is set
+	s.mu.Lock() // keeps a handler from using s.sub before it is set
 	defer s.mu.Unlock()
 	s.sub, err = h.pubsub.Subscribe(opts.Topics[0], handle, options...)
 	if err != nil {

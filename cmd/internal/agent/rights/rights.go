@@ -62,7 +62,7 @@ func (r Rights) CheckProgram(what string) error {
 // Check requires the right to perform an operation of the given kind on name. If name is a pattern, one pattern of one
 // scope must cover everything that name matches.
 func (r Rights) Check(kind, name string) error {
-	// Every query needs this internal topic, so require the members scope instead of a request scope for it.
+	// Every caller that may run a query needs this topic, so the members scope grants it.
 	if kind == api.KindRequest && name == protocol.TopicQuery {
 		kind, name = kindMembers, all
 	}
