@@ -130,7 +130,7 @@ func (v *verifier) checkCertificates() {
 	if !v.isCheckDueLocked() {
 		return
 	}
-	n.view.noteChange() // the policy may have changed, so watchers must look again
+	n.view.noteChange() // wake the member list's watchers, because the policy may have changed
 	v.checkGuards()
 	for _, r := range n.collect(n.table.All) {
 		err := certificateError(v.node.identity, r)
@@ -149,8 +149,7 @@ func (v *verifier) checkCertificates() {
 				n.storeLocked(now.With(roster.Failed))
 				n.liveness.startLocked(now) // the certificate is valid again, so probe whether the node is still running
 				if n.presence.isReportedAliveLocked(now.Key) {
-					// A home still reports the node as alive and will not say so again, so reapply the home's last
-					// report.
+					// A home has already reported the node as alive and will not repeat the report, so apply it again.
 					n.presence.applyReportLocked(n.table.Get(now.Key))
 				}
 			}
@@ -181,7 +180,7 @@ func (v *verifier) guard(conn closer, check func() error) (release func()) {
 	return func() { v.guards.Delete(conn) }
 }
 
-// guardControl guards a control connection until its stream closes.
+// guardControl applies guard to a control connection until its stream closes.
 func (v *verifier) guardControl(conn *control.Conn, stream *mlnet.ControlStream, check func() error) {
 	context.AfterFunc(stream.Context, v.guard(conn, check))
 }

@@ -42,7 +42,7 @@ type Keyring struct {
 
 	keyringFriend
 
-	// These fields support keyFallback.
+	// These fields are used when the key file is not writable; see keyFallback.
 	origin   string       // the ID of the first key in the file at path
 	fallback *keyFallback // nil unless a node uses the ring
 	unstored atomic.Pointer[identity.Warning]
@@ -249,8 +249,8 @@ type keyFallback struct {
 	log  *slog.Logger
 }
 
-// originMark starts the comment that links the fallback copy to the original key file. The ID of that file's primary
-// key follows.
+// originMark starts a comment in the fallback copy. It is followed by the ID of the original key file's primary key, so
+// that a manual replacement of that file can be detected.
 const originMark = "# in place of "
 
 // useFallback enables fallback storage in dataDir, and loads the keys stored there if they are newer.
@@ -309,7 +309,6 @@ func (k *Keyring) storeLocked(s *keyState) error {
 	case err == nil:
 		_ = os.Remove(k.fallback.path) // usually no fallback copy exists
 	default:
-		// The key file could not be written, perhaps because it is read-only, so write the fallback copy.
 		err = fsutil.WriteFile(k.fallback.path, 0o600, append([]byte(originMark+k.origin+"\n"), text...))
 	}
 	k.noteStoredLocked(err)
