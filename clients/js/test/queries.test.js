@@ -139,7 +139,8 @@ describe("requestAll", { timeout }, () => {
     await clients.c.listen(topic, () => Promise.reject(new Error("no command")));
     await echo("d");
     for (client of [client, await machine.connect({ url: agents.a.info.http.url, token: TOKEN })]) {
-      for (const body of [new Uint8Array(0), new TextEncoder().encode("text\n"), BINARY.subarray(1024)]) { // the exit code counts toward the size limit
+      // The exit code counts toward the size limit.
+      for (const body of [new Uint8Array(0), new TextEncoder().encode("text\n"), BINARY.subarray(1024)]) {
         const error = await fails(client.request("b", topic, body, { wait: true, timeout }), "handler_failed", HANDLER_FAILED);
         const { b, c, d } = Object.fromEntries((await collect(query({}, body))).map((result) => [result.node, result.error]));
         for (const e of [error, b]) assert.ok(e instanceof HandlerError && e.exitCode === 3 && Buffer.from(body).equals(e.output), e.message);

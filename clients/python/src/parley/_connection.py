@@ -283,7 +283,7 @@ class Connection:
         return await self.wait_for_capacity(what, key, size, deadline, quiet=False, outage_timeout=timeout)
 
     async def wait_for_capacity(self, what: str, key: LaneKey, size: int, deadline: float, quiet: bool,
-                            has_own_timeout: bool = False, outage_timeout: float | None = None) -> Lane[Session]:
+                                has_own_timeout: bool = False, outage_timeout: float | None = None) -> Lane[Session]:
         """Wait in the lane's queue until the lane has capacity.
 
         For a quiet message, deadline applies only while there is no session, or if has_own_timeout is set and the
