@@ -113,7 +113,8 @@ func (w *window) tryAcquire(to route, size int) (ticket, bool) {
 	return w.admitLocked(l, size)
 }
 
-// acquire returns false if ctx is done or ended is closed first.
+// acquire blocks until the window has capacity for size bytes. It returns false if ctx is done first, or if the channel
+// ended is closed.
 func (w *window) acquire(ctx context.Context, ended <-chan struct{}, to route, size int) (ticket, bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()

@@ -24,7 +24,7 @@ type FromClient struct {
 
 	Listener   api.ListenOptions // listen and subscribe
 	Map        MapFields
-	Job        api.JobCall // job, which may also have Timeout
+	Job        api.JobCall // job frames, which may also set Timeout
 	WithResult bool        // job: return the result as the body
 
 	Seq    uint64     // answer

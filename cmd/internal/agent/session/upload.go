@@ -26,7 +26,8 @@ func quartersFor(has int, took time.Duration) int {
 	switch {
 	case took > slowTime:
 		return 2
-	case took > time.Duration(has)*time.Second/quickRate: // slow, or in the first round trips of a high-latency link
+	// The frame is arriving below quickRate, but may only be in the first round trips of a high-latency link.
+	case took > time.Duration(has)*time.Second/quickRate:
 		return 3
 	}
 	return 4
