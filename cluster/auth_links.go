@@ -106,8 +106,8 @@ func (n *Node) followsHomesLocked() bool { return n.selfLocked().Leaf || n.setti
 // are normally the members and the issuers. The list is empty if this node receives the charter from its homes. A leaf
 // that has lost its homes replicates with the other live leaves.
 //
-// A leaf still synchronizes with the members if it or one of its homes runs release 0.4. The publisher of a change
-// contacts such a leaf directly.
+// If a leaf or one of its homes runs release 0.4, the leaf replicates with the members instead, and a node that
+// publishes a change contacts the leaf directly.
 func (n *Node) charterSharers() []*roster.Record {
 	if n.identity == nil {
 		return nil

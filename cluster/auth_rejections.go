@@ -148,8 +148,8 @@ func sourceOf(peer net.Addr) string {
 	return peer.String()
 }
 
-// noteDistrust records a rejection if a dialed peer's certificate is expired or not yet valid. The peer does not
-// learn who rejected it or why, and the local clock may be at fault, so only this node can report the problem.
+// noteDistrust records a rejection if a dialed peer's certificate is expired or not yet valid. The cause may be this
+// node's clock, and the peer does not learn who rejected it or why, so this node must report the problem.
 func (v *verifier) noteDistrust(peer net.Addr, err *identity.PeerError) {
 	if errors.Is(err, identity.ErrExpired) || errors.Is(err, identity.ErrNotYetValid) {
 		v.listRejection(peer, Rejection{Name: err.Name, Cause: CauseCertificate, Reason: err.Err.Error()})
@@ -167,8 +167,8 @@ func (v *verifier) noteProven(peer net.Addr, cert *x509.Certificate) {
 		return
 	}
 	if r := v.lastRefusal.Load(); r != nil && time.Since(r.Time) > refusalRepeats && v.node.isLeaf() {
-		// A successful outgoing connection normally clears the refusal. A leaf that rejects its home's certificate
-		// never makes one, so clear the stale refusal here too.
+		// A successful outgoing connection normally clears lastRefusal. A leaf that rejects its home's certificate
+		// never completes such a connection, so clear the stale refusal here too.
 		v.lastRefusal.CompareAndSwap(r, nil)
 	}
 	source := sourceOf(peer)

@@ -68,8 +68,8 @@ func (v *revocations) Merge(signed []byte) error {
 }
 
 // store writes the lists to the identity directory, or to the data directory if that fails. It writes nothing if the
-// stored files are already current. The returned error describes a problem with the previous file in the identity
-// directory, not a failed write.
+// stored files are already current. The error reports why the existing file in the identity directory was unusable. A
+// failed write only causes a warning.
 func (v *revocations) store() (written bool, unusable error) {
 	v.storing.Lock()
 	defer v.storing.Unlock()
