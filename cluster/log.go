@@ -47,7 +47,9 @@ func newLogs(queue *ratelog.Queue) logs {
 type logAdapter struct {
 	log   *slog.Logger
 	quiet *ratelog.Log // rate-limits warnings
-	muted atomic.Bool  // set at shutdown, because memberlist's goroutines keep running for seconds
+	// muted discards all output. It is set at shutdown, because memberlist's goroutines keep logging for seconds
+	// afterwards.
+	muted atomic.Bool
 
 	onSuspicion func() // optional; called when a probe fails, which memberlist reveals only in its log
 
@@ -75,7 +77,7 @@ var memberlistLevels = []struct {
 	level  slog.Level
 }{
 	{"ignoring alive message for", slog.LevelDebug},   // NotifyAlive logs and counts it
-	{"Suspect", slog.LevelDebug},                      // followed by "member failed", unless it concerns an earlier instance of a live node
+	{"Suspect", slog.LevelDebug},                      // "member failed" is logged next, unless the node has since restarted
 	{"Marking", slog.LevelDebug},                      // also followed by "member failed"
 	{"Push/Pull with", slog.LevelInfo},                // the peer is about to be suspected
 	{"Failed fallback TCP ping", slog.LevelDebug},     // precedes a suspicion
@@ -111,11 +113,11 @@ func (a *logAdapter) Write(p []byte) (int, error) {
 		a.onSuspicion()
 	}
 	if strings.HasSuffix(text, mlnet.ErrInSync.Error()) {
-		// Drop the line, because memberlist reports an exchange that the transport skipped as a failure.
+		// The transport skipped an unnecessary state exchange. memberlist logs that as a failure, so drop the line.
 		return len(p), nil
 	}
 	if late := a.lateAck.Load(); late != nil && time.Since(*late) < logInterval && strings.Contains(text, blamesNetwork) {
-		return len(p), nil // UDP works, but is slow
+		return len(p), nil // the warning would be wrong: UDP acks do arrive, only late
 	}
 	if strings.HasSuffix(text, mlnet.ErrLinkFull.Error()) || strings.HasSuffix(text, mlnet.ErrLeaf.Error()) {
 		level = slog.LevelDebug

@@ -138,7 +138,8 @@ func (n *Node) forgetLocked(names []string) (forgotten []string, err error) {
 	isChosen := func(name string) bool { return len(names) == 0 || slices.Contains(names, name) }
 	for _, r := range slices.Collect(n.table.Listed()) {
 		if !r.Alive() && isChosen(r.Name) {
-			// Keep the record until it expires, so that replayed gossip is still recognized.
+			// Hide the record instead of deleting it, so that replayed gossip about the member is still recognized as
+			// old.
 			unlisted := *r
 			unlisted.Forgotten = true
 			n.storeLocked(&unlisted)

@@ -15,15 +15,17 @@ import (
 	"github.com/parley-mesh/parley/internal/friend"
 )
 
-// conflicts tracks other instances of this node's own name.
+// conflicts resolves name conflicts, in which the cluster lists another instance (run of a node) under this node's
+// name.
 //
 // Such an instance may be a duplicate that is running by mistake, in which case the lower-ranked one must stop. It
 // may also be an earlier instance of this node whose crash has not been detected yet. Gossip cannot distinguish the
 // two, so a liveness check decides.
 type conflicts struct {
 	node *Node
-	seen await.Notifier // notified when such an instance appears
-	// highest is the highest-ranked signed record that has outranked this node. It may be a goodbye. Node.mu guards it.
+	seen await.Notifier // notified when another instance with this node's name appears
+	// highest is the highest-ranked signed record of another instance that has outranked this node. That instance may
+	// have left since. Node.mu guards the field.
 	highest *roster.Record
 
 	resolving chan struct{}     // a lock for the fields below, held during checks
@@ -69,7 +71,8 @@ func (c *conflicts) resolveAll(ctx context.Context) error {
 		}
 		timeout := n.settings.profile.retryDial
 		if other.Supersedes(n.record(n.key)) {
-			timeout = n.settings.profile.dial // wait longer, because a slow node would otherwise lose its name
+			// The other instance loses its name if it does not respond in time, so allow for a slow response.
+			timeout = n.settings.profile.dial
 		}
 		running := other.Alive() && (other.Leaf || !n.isSelf(other.Addr)) && n.liveness.isRunning(ctx, other, timeout)
 		if ctx.Err() != nil {
@@ -122,7 +125,7 @@ func (c *conflicts) resolve(other *roster.Record, running bool) error {
 		n.view.emitLocked(EventConflict, other)
 	} else {
 		n.markFailedLocked(other.Key)
-		n.declareLeftAfter(other.Key, spreadIntervals) // so that the members need not detect its crash
+		n.declareLeftAfter(other.Key, spreadIntervals) // gossip the departure, so that members need not detect the crash
 	}
 	n.mu.Unlock()
 	switch {
@@ -193,7 +196,7 @@ func (c *conflicts) noteOwnNameLocked(r *roster.Record) bool {
 // retireEarlierInstances declares this node's earlier instances as left, before this node leaves. Otherwise, an earlier
 // instance that is still listed as alive would own the name again until its failure is detected.
 func (c *conflicts) retireEarlierInstances(ctx context.Context) {
-	// An instance that outranks this one is its successor, and must stay.
+	// If another instance outranks this node, it has taken over the name and must not be declared as left.
 	if earlier := c.otherInstances(); len(earlier) > 0 && !c.outranked() {
 		for _, r := range earlier {
 			c.node.declareLeft(r.Key)
