@@ -21,8 +21,8 @@ import (
 // subscriptions" lists the cluster's subscriptions.
 func (t *Topics) Census(ctx context.Context, topic string, nodes ...string) []census.Entry {
 	if len(nodes) == 0 {
-		// A leaf that tracks other leaves on demand must fetch all of them first. Without a home, it uses the leaves
-		// that it already knows.
+		// A leaf may know only some of the other leaves, so fetch all their records from a home first. If that fails,
+		// query only the leaves that are already known.
 		_ = t.deps.fetcher.FetchServices(ctx, "", "")
 		nodes = t.possibleSubscribers()
 	}

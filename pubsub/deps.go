@@ -18,7 +18,7 @@ type deps struct {
 	fetcher   wiring.ServiceFetcher
 	lineages  underlay.Lineages
 	directory wiring.TopicDirectory
-	gossipers func() []cluster.Member // returns the members that gossip; the fallback, Directory.Members, also returns leaves
+	gossipers func() []cluster.Member // lists the non-leaf members; without a topic directory, it lists all members
 }
 
 func resolveDeps(dir Directory) deps {

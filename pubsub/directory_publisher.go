@@ -13,13 +13,13 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// In a cluster with leaves, a publisher declares each new topic to the topic directory, which returns the nodes that
-// may subscribe to it. Publish waits briefly for that response. If the response is late, the publisher buffers the
-// topic's messages for any subscribers that the directory reports later.
+// In a cluster with leaves, a publisher declares (registers) each new topic with the topic directory, an index on the
+// homes that returns the nodes that may subscribe to it. Publish waits briefly for that response. If the response is
+// late, the publisher buffers the topic's messages for any subscribers that the directory reports later.
 
-// spareTopics is how many topics a publisher declares individually, in addition to two per peer. Further topics are
-// merged into prefixes, so that single-use topics such as "orders.12345" do not each cost a round trip. The allowance
-// per peer avoids merging topics that each have a different subscriber.
+// A publisher declares up to spareTopics topics individually, plus two for each peer. Further topics are merged into
+// prefixes, so that single-use topics such as "orders.12345" do not each cost a round trip. The limit grows with the
+// peers so that topics that each have a different subscriber are not merged.
 const spareTopics = 32
 
 // topicIdleTime is how long a topic must be unused before it can be withdrawn in favor of a new one. Use is only
@@ -46,8 +46,9 @@ type declaredTopics struct {
 	isCutOff bool
 	held     heldMessages
 
-	// An observer node cannot receive notifications, so it trusts the directory's response only for a limited time (a
-	// lease). Subscription.Known waits for that lease to expire.
+	// These fields are used only if this node is an observer. An observer cannot receive notifications, so it trusts
+	// the directory's response only for a limited time (a lease). Subscription.Known on a new subscriber waits for that
+	// lease to expire.
 	lease             time.Duration
 	renewAt, leaseEnd time.Time
 }
@@ -77,15 +78,15 @@ func (x *publisher) isSelectiveLocked(p *peer) bool {
 	return p.isDeclared && !x.usesRendezvousLocked() && !x.node.IsObserver()
 }
 
-// acknowledgesLocked reports whether this node should acknowledge a revision fetched from p without waiting for a
-// notification. Otherwise, Subscription.Known on p would open a second connection to every publisher. The argument
-// previous is the revision held before the fetch, or 0.
+// acknowledgesLocked reports whether this node should confirm a revision that it has just fetched from p, by fetching
+// again. Without that confirmation, Subscription.Known on p would have to open its own connection to every publisher to
+// get one. previous is the revision that this node had before the fetch, or 0.
 func (x *publisher) acknowledgesLocked(p *peer, previous uint64) bool {
 	return x.isSelectiveLocked(p) && (previous == 0 || wiring.IsLeafOfLargeFleet(x.deps.fleet))
 }
 
-// declareLocked declares topic unless an earlier declaration covers it, and returns the version of the covering
-// declaration.
+// declareLocked registers topic with the topic directory, unless the topic or a matching prefix is already registered.
+// It returns the version that added that topic or prefix.
 func (x *publisher) declareLocked(topic string) (version uint64) {
 	d := &x.declared
 	if version, isDeclared := d.topics[topic]; isDeclared {
@@ -115,7 +116,7 @@ func (x *publisher) declareLocked(topic string) (version uint64) {
 		}
 		d.prefixes = append(d.prefixes, text)
 		if !slices.Contains(earlier, text) {
-			// A new prefix covers topics that the directory has not been asked about.
+			// A new prefix also matches topics that the directory has not been asked about, so it gets the new version.
 			d.topics[text] = d.version
 			added = append(added, text)
 		}
@@ -158,8 +159,8 @@ func (x *publisher) sendTopicsLocked() {
 	x.deps.directory.DeclareTopics(slices.Collect(maps.Keys(d.topics)), d.lease)
 }
 
-// beginWaitLocked starts the wait for the directory's response. It must be called before a change that leaves topics
-// unconfirmed.
+// beginWaitLocked wakes searchSubscribers and, unless a search is already pending, records the start time. Call it
+// before raising d.version or resetting d.confirmed, which make a search pending.
 func (x *publisher) beginWaitLocked() {
 	d := &x.declared
 	if !d.isUnconfirmed() {
@@ -168,9 +169,9 @@ func (x *publisher) beginWaitLocked() {
 	await.Signal(d.wake)
 }
 
-// refreshPeersLocked refetches the interest of the peers that may match newly declared topics. The cached interest may
-// be stale, because peers report only changes that match declared topics, and the directory does not report removed
-// subscriptions.
+// refreshPeersLocked refetches the subscriptions of the peers whose cached patterns match newly declared topics. Those
+// patterns may have been removed unnoticed: peers report only changes that match already declared topics, and the
+// directory does not report removals.
 func (x *publisher) refreshPeersLocked(topics []string) {
 	if x.usesRendezvousLocked() {
 		return
@@ -211,7 +212,8 @@ func (x *publisher) updateViewLocked() (hasChanged bool) {
 	case !x.usesRendezvousLocked():
 		x.relied = nil
 	case !usedRendezvous:
-		// Register with every peer again, this time for all changes.
+		// This node has stopped relying on the directory. Refetch from every peer, which asks the peer to report all
+		// changes from now on.
 		x.started = false
 		for _, p := range x.peers {
 			x.expireLocked(p)
@@ -235,8 +237,9 @@ func (x *publisher) noteSubscriberLocked(i instance, revision uint64) {
 	}
 	p.want = max(p.want, revision)
 	if x.declared.isUnconfirmed() {
-		// Treat p's interest as missing. Its subscription may be older than the topic's declaration, in which case
-		// Subscription.Known did not wait for this node.
+		// p may have subscribed before this node declared the topic. Subscription.Known then returned without waiting
+		// for this node, and p already expects messages. So make Publish wait for the fetch, and buffer messages for p
+		// until then.
 		x.markMaybeStaleLocked(p)
 		x.markLackingLocked(p)
 	} else if p.have == 0 && x.isSelectiveLocked(p) {
@@ -280,7 +283,7 @@ func (x *publisher) markMaybeStaleLocked(p *peer) {
 // directoryWaitLocked returns how much longer a Publish that started at began should wait for the directory's
 // response. The timeout does not restart for each message, so unresponsive homes do not delay every Publish.
 func (x *publisher) directoryWaitLocked(began time.Time) time.Duration {
-	const roundTrips = 3 // one for the search, one for the homes' read barrier, and one to spare
+	const roundTrips = 3 // one for the search, one for the home to sync with the other homes, and one to spare
 	d := &x.declared
 	return x.cfg.InterestWait + roundTrips*d.view.RoundTrip - max(time.Since(d.since), time.Since(began))
 }
@@ -354,15 +357,15 @@ func (x *publisher) searchOnce(timeout time.Duration) bool {
 	d.since = time.Now()
 	d.renewAt, d.leaseEnd = leaseEnd.Add(-d.lease/2), leaseEnd
 	if !d.isUnconfirmed() {
-		// Discard the held messages, because they have been copied to every subscriber.
+		// Discard the buffered messages. Every subscriber has now been reported and has its own copy of them.
 		d.held.take()
 		d.held.missed = nil
 	}
 	return true
 }
 
-// neighbors returns the reachable leaves that offer service. It is the fallback for a leaf that has lost contact with
-// all members, so that no home can report subscribers. Otherwise it returns nil.
+// neighbors is the fallback for a leaf that has lost contact with all members, so that no home can report subscribers.
+// It returns the reachable leaves that offer service, or nil if this node is still in contact with a member.
 func (t *Topics) neighbors(service string) (all []instance) {
 	if len(t.deps.directory.Recipients(service)) > 0 {
 		return nil
