@@ -72,8 +72,8 @@ func (t *trustHost) memberOf(r *roster.Record) trust.Member {
 	return trust.Member{Contact: contact, Key: r.Key, Homes: r.HomeList.Homes, Status: string(r.Status), Alive: r.Alive(), Seal: r.Seal}
 }
 
-// Remembered returns the members in the peer cache, plus the unreachable seeds and failed members. A node without a
-// data directory has no peer cache.
+// Remembered returns the nodes to ask for missed revocations: the members in the peer cache, if there is one, plus the
+// unreachable seeds and failed members.
 func (t *trustHost) Remembered() (contacts []trust.Contact) {
 	for _, m := range t.n.joiner.peerCache.Members() {
 		contacts = append(contacts, trust.Contact{Name: m.Name, Addr: m.Addr})
@@ -168,7 +168,8 @@ func (j *joiner) explainByGreeting(err, greeting error) error {
 	n := j.node
 	refusal, refused := greeting.(*trust.Refusal)
 	if refused && (errors.Is(err, charter.ErrUnknownGrant) || errors.Is(err, charter.ErrUnknownIssuer)) {
-		// This node cannot verify the peer only because the peer refused to send the charter, so report that refusal.
+		// The peer's refusal to send the charter is why this node cannot verify the peer, so report the refusal
+		// instead.
 		theirs := explainRejection(n.identity, mlnet.TextRejected+refusal.Reason)
 		if e, ok := theirs.(*CertificateError); ok && e.Err == identity.ErrStranger {
 			e.Err = err // neither node recognizes the other, and isOtherCA needs the original error
@@ -181,8 +182,8 @@ func (j *joiner) explainByGreeting(err, greeting error) error {
 	return err
 }
 
-// catchUpAround calls attempts to join the cluster. If the node was alone, it also requests missed revocations and
-// waits for the responses. It reports whether that wait was interrupted.
+// catchUpAround runs attempts, which tries to join the cluster. If the node was alone, catchUpAround also requests the
+// revocations that the node missed, and waits for the responses. It reports whether that wait was interrupted.
 func (j *joiner) catchUpAround(ctx context.Context, attempts func() []error) (errs []error, interrupted bool) {
 	if j.node.trust == nil || !j.node.view.isAlone() {
 		return attempts(), false
@@ -194,8 +195,8 @@ func (j *joiner) catchUpAround(ctx context.Context, attempts func() []error) (er
 }
 
 // awaitCatchUp waits until a newly joined node has received the revocations that it missed. It then joins any members
-// that answered the catch-up requests but are not listed yet. A seed that was revoked or started separately may not
-// know those members.
+// that answered those requests but are not in the member list, because a seed that was revoked or started separately
+// may not know them.
 func (j *joiner) awaitCatchUp(ctx context.Context) error {
 	n := j.node
 	ctx, cancel := context.WithCancel(ctx)
@@ -207,8 +208,8 @@ func (j *joiner) awaitCatchUp(ctx context.Context) error {
 	c := j.census()
 	alive, others := c.alive, c.peers
 	if others > 0 && (n.settings.Observer || n.isLeaf()) {
-		// This node has joined already, and joining the others would not help, because only a member can merge two
-		// partitions.
+		// This leaf or observer has already joined. Joining the remaining members would not help, because only a member
+		// can merge two partitions.
 		return nil
 	}
 	remembered := j.peerCache.Members()

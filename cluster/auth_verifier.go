@@ -41,8 +41,8 @@ type verifier struct {
 	lastCheck fullCheck
 
 	mu sync.Mutex // guards this block
-	// missing lists the certificates that short seals referred to but that this node lacks, with the time of the latest
-	// reference.
+	// missing holds the fingerprints of certificates that this node needs to verify a signature but does not have, with
+	// the time at which each was last needed.
 	missing    map[identity.Fingerprint]time.Time
 	rejections []listedRejection                      // oldest first
 	refusals   map[netip.AddrPort]*certificateRefusal // most recent refusal of this node's certificate, by member
@@ -162,8 +162,9 @@ func (v *verifier) acceptRequest(q wire.Request, from *roster.Record) bool {
 	if current := n.table.Current(from.Name); current != nil && current.Key == from.Key {
 		return n.limiter.Allow(key, replyRate)
 	}
-	// Apart from the current instance, all instances of a name share one rate limit. Otherwise, many instances could be
-	// used to flood a third party with replies. The burst allows for observers that share a certificate.
+	// All instances of a name other than the current one share one rate limit, so that a peer cannot multiply its limit
+	// by creating instances and flood a third party with replies. The burst is for observers, several of which may use
+	// one certificate.
 	return n.limiter.Allow(key[:2]+from.Name, pace.Rate{Every: replyRate.Every, Burst: 8})
 }
 
@@ -219,8 +220,8 @@ func peerAddr(peer *memberlist.Node) netip.AddrPort {
 //
 // A node never dials the address in a record that it cannot verify yet.
 
-// largeSeal is the size of a full seal, in bytes, above which a node may switch to short seals. A node with a smaller
-// seal never switches, even to make its tags fit, because older releases reject short seals.
+// largeSeal is the size of a full seal, in bytes, above which a node may switch to short seals. Older releases reject
+// short seals, so a node with a smaller seal never switches, even if its tags then do not fit in the metadata.
 const largeSeal = 320
 
 func (v *verifier) noteMissing(f identity.Fingerprint) {
@@ -294,7 +295,6 @@ func (v *verifier) fetchCertificates(ctx context.Context, addr netip.AddrPort, b
 	}
 	v.mu.Unlock()
 	known := func(f identity.Fingerprint) bool { return n.identity.Remembered(f) != nil }
-	// Skip the certificates that have arrived in the meantime.
 	if unknown := slices.DeleteFunc(slices.Clone(wanted), known); len(unknown) > 0 {
 		if err := n.transport.FetchCertificates(ctx, addr, unknown); err != nil && ctx.Err() == nil {
 			n.quiet.Warn("cannot fetch the certificates of members", "addr", addr.String(), "err", err)
