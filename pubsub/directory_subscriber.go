@@ -16,9 +16,9 @@ import (
 
 // publisherSearch tracks a subscriber's queries to the topic directory. interest.mu guards it.
 type publisherSearch struct {
-	isRunning bool               // searchPublishers is running
+	isRunning bool
 	interrupt context.CancelFunc // cancels the current retry; may be nil
-	declared  uint64             // the latest revision declared to the directory
+	declared  uint64             // the latest revision sent to the directory
 
 	changed             map[string]uint64 // the patterns to search for, with the revision that their publishers need
 	requested, finished uint64            // sequence numbers of the latest search requested and the latest one completed
@@ -59,8 +59,8 @@ func (x *interest) searchPublishers() {
 	for isRetry := false; s.finished < s.requested && x.ctx.Err() == nil; {
 		ctx, cancel := context.WithCancel(x.ctx)
 		if isRetry {
-			// Make the retry interruptible, so that an unresponsive home does not delay newer changes to the other
-			// homes.
+			// Let a new subscription change cancel this retry. Otherwise the responsive homes would not see that change
+			// until the query to an unresponsive home timed out.
 			s.interrupt = cancel
 		}
 		isRetry = !x.searchOnceLocked(ctx, timeouts.Next())
@@ -105,7 +105,8 @@ func (x *interest) searchOnceLocked(ctx context.Context, timeout time.Duration) 
 	}
 	x.notifyMatchesLocked(result, needed)
 	if isFlat || result.IsCutOff && ctx.Err() == nil {
-		// No home can report which publishers match, but publishers at the same site can still be notified directly.
+		// No home can report which publishers match, so notify the known publishers directly, regardless of their
+		// topics.
 		for _, w := range x.selective {
 			if w.needed < needed && (isFlat || x.presenceOf(w.instance) == alive) {
 				x.requireLocked(w, needed)
@@ -143,7 +144,6 @@ func (x *interest) visiblePatternsLocked() map[string]uint64 {
 	return patterns
 }
 
-// notifyMatchesLocked asks the publishers in result to fetch revision. x.mu is held.
 func (x *interest) notifyMatchesLocked(result wiring.TopicResult, revision uint64) {
 	for _, p := range result.Publishers {
 		i := instance{p.Name, p.ID}
@@ -156,7 +156,9 @@ func (x *interest) notifyMatchesLocked(result wiring.TopicResult, revision uint6
 		}
 	}
 	if result.Lease > 0 {
-		x.addLeaseLocked(0, min(result.Lease, maxLease)) // revision 0, because the observer may never have fetched from this node
+		// An observer may be using a cached list of subscribers that omits this node. Revision 0 makes every Known call
+		// wait for that lease to expire.
+		x.addLeaseLocked(0, min(result.Lease, maxLease))
 	}
 }
 
@@ -189,8 +191,8 @@ func (x *interest) needsIntroduction() bool {
 	return !view.IsLeaf || !view.HasHomes || view.HasOldNodes
 }
 
-// watchUndeclaredLeaves assumes that every leaf too old to declare its topics is a publisher, and registers it. It
-// returns the homes and members that have not responded.
+// watchUndeclaredLeaves registers as a publisher every leaf whose release is too old to report its topics, because any
+// of them may publish. It returns the homes and members that have not responded.
 func (x *interest) watchUndeclaredLeaves(ctx context.Context) (missing []string) {
 	if !x.deps.directory.View().HasOldNodes {
 		return nil
@@ -204,8 +206,8 @@ func (x *interest) watchUndeclaredLeaves(ctx context.Context) (missing []string)
 	return result.Missing
 }
 
-// findAllPublishers queries the directory on behalf of a subscriber that cannot query it. Without this, the subscriber
-// would miss publishing leaves, which do not register with the rendezvous nodes.
+// findAllPublishers queries the topic directory on behalf of a subscriber that cannot use the directory. That
+// subscriber would otherwise miss the leaves that publish, because they do not register with the rendezvous nodes.
 func (x *interest) findAllPublishers(ctx context.Context, subscriber instance) (wiring.TopicResult, error) {
 	view := x.deps.directory.View()
 	if !view.HasHomes || view.IsLeaf {

@@ -57,7 +57,7 @@ func (x *subscriber) drain(ctx context.Context, othersAreIdle func() bool) error
 
 	grace := cancelGrace
 	if end, ok := ctx.Deadline(); ok && ctx.Err() == nil {
-		// Cancelled handlers get half of the reserved time to return. The other half is for delivering their results.
+		// Cancelled handlers get half of drainReserve to return. The other half is for delivering their results.
 		grace = max(grace, min(time.Until(end), drainReserve)/2)
 	}
 	err := abortSubscriptions(context.Cause(handling), grace, all...)
@@ -65,8 +65,8 @@ func (x *subscriber) drain(ctx context.Context, othersAreIdle func() bool) error
 	return err
 }
 
-// withdrawAll unsubscribes subs during shutdown. It delays withdrawing a group subscription while this node has jobs
-// that no other member can handle, or until ctx is done.
+// withdrawAll unsubscribes subs during shutdown. A group subscription stays active, at most until ctx is done, while
+// this node has published jobs that no other group member can handle.
 func (x *subscriber) withdrawAll(ctx context.Context, subs []*Subscription) {
 	backoff := await.Backoff{Min: time.Millisecond, Max: 50 * time.Millisecond}
 	for {
@@ -161,7 +161,6 @@ type unhandledCount struct {
 	isUpperBound bool
 }
 
-// advance adds the messages dropped from the previous batch, and starts counting the next batch, which may be nil.
 func (x *unhandledCount) advance(dropped int, next *run) {
 	x.dropped += dropped
 	x.current = 0
