@@ -45,7 +45,8 @@ func (j *joiner) fetchRevocationsAt(ctx context.Context, addr netip.AddrPort) {
 	n := j.node
 	for _, r := range n.live() {
 		if slices.Contains(n.dialer.Candidates(r), addr) && wire.HasOnePort(r.Instance) {
-			_, _, _ = n.revocations.shared.Ask(ctx, n.sharing.peerOf(r, revocationsState)) // on failure, the digest mismatch triggers a retry
+			// Ignore a failure. The two nodes' digests then still differ, which triggers another fetch.
+			_, _, _ = n.revocations.shared.Ask(ctx, n.sharing.peerOf(r, revocationsState))
 		}
 	}
 }
