@@ -81,7 +81,7 @@ func profiles(name Profile) (p profile, ok bool) {
 		c.ProbeTimeout = 300 * time.Millisecond
 		c.GossipInterval = 100 * time.Millisecond
 		c.GossipToTheDeadTime = 15 * time.Second
-		// This limits a probe to 2 s, and so also memberlist's shutdown.
+		// Limit a probe to 2 s, which also limits how long memberlist takes to shut down.
 		c.AwarenessMaxMultiplier = 4
 		p = profile{
 			publishGap:       200 * time.Millisecond,
@@ -106,7 +106,7 @@ func profiles(name Profile) (p profile, ok bool) {
 // MinMTU is the smallest valid Config.MTU. A packet of this size can hold any member's record.
 const MinMTU = 1000
 
-// These constants are the bytes that a gossip packet needs in addition to memberlist's UDPBufferSize.
+// Sizes of the overhead that is added to a gossip packet beyond memberlist's UDPBufferSize.
 const (
 	checksumSize = 5
 	headersIPv4  = 20 + 8 // IP and UDP headers

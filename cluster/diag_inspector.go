@@ -161,8 +161,8 @@ func (d *dialer) ManualCertificate(name string) (cert *x509.Certificate, expired
 	}
 	holder := friend.Of(n.identity).Charter
 	if err := certificateError(n.identity, r); err != nil {
-		// An expired certificate cannot be inspected, so it is known to be manually issued only if the cluster has no
-		// charter.
+		// The certificate failed verification, so its kind is unknown. Report it as an expired manual certificate only
+		// if the cluster has no charter, in which case all certificates are manual.
 		return nil, errors.Is(err, identity.ErrExpired) && !holder.State().Exists()
 	}
 	cert = holder.SealedBy(r.Seal)

@@ -128,7 +128,7 @@ func (n *Node) ProbeMTU(ctx context.Context, name string) (mtu int, err error) {
 		case round == 0:
 			sizes = append(sizes, slices.DeleteFunc(slices.Clone(usualMTUs), func(size int) bool { return size >= full })...)
 		case largest == 0:
-			return 0, nil // the member is slow, or the loss does not depend on the size
+			return 0, nil // no probe was answered, so the member is slow or the loss does not depend on size
 		}
 		mtu = max(mtu, largest)
 	}
