@@ -12,8 +12,8 @@ import (
 // This file implements the first phase of a drain, in which subscriptions receive only messages that their own node
 // publishes.
 
-// maxRounds limits the length of a chain of handlers that publish to each other during shutdown. Such a chain cannot
-// be distinguished from a publisher that never stops.
+// maxRounds limits how many times a drain waits for handlers that publish to each other. Without a limit, handlers that
+// never stop publishing would block shutdown.
 const maxRounds = 16
 
 // A localDrain waits during shutdown until no handler on this node can publish to the node's subscriptions any more.
@@ -21,15 +21,15 @@ type localDrain struct {
 	*subscriber
 	subs          []*Subscription
 	othersAreIdle func() bool              // checks the node's handlers outside this package
-	consumed      map[*Subscription]uint64 // the value of each subscription's pushed counter at its last awaitConsumer call
+	consumed      map[*Subscription]uint64 // each subscription's pushed count when its awaitConsumer was last called
 }
 
 func (x *localDrain) settle(ctx context.Context) {
 	if x.round(ctx) {
 		return
 	}
-	// The work that predates the shutdown is done. In case handlers keep publishing forever, leave half of the
-	// remaining time for emptying the queues.
+	// The work that predates the shutdown is done, but it created more. Wait for that with only half of the remaining
+	// time, so that the queues can still be emptied if handlers publish forever.
 	ctx, cancel := await.Share(ctx, 0.5)
 	defer cancel()
 	for range maxRounds - 1 {
@@ -121,7 +121,7 @@ func (x *publisher) closeToSelf(subs []*Subscription) {
 		x.ended = new(pattern.Index[selector])
 	}
 	for _, s := range subs {
-		if s.withdrawn.Load() { // withdrawn by the user, or in favor of another group member
+		if s.withdrawn.Load() { // already unsubscribed by the user or by leaveSharedGroups
 			continue
 		}
 		for _, sel := range s.selectors() {

@@ -29,7 +29,6 @@ type groupQueue struct {
 	unreportedTopic string // topic of the latest drop; cleared when queueNoticeLocked queues a report
 }
 
-// groupJob is a group's copy of a message.
 type groupJob struct {
 	queue  *groupQueue
 	number uint64
@@ -100,7 +99,8 @@ func (x *publisher) queueJobLocked(g *groupRoute, j *groupJob, isFull bool) erro
 
 func (x *publisher) registerLocked(q *groupQueue, j *groupJob) {
 	if q.unfinished.Len() == 0 {
-		q.interest = 0 // subscription changes are not tracked while the queue is empty
+		// Invalidate the digest, because it is not updated while the queue is empty.
+		q.interest = 0
 	}
 	j.queue, j.number = q, x.nextNumberLocked()
 	j.entry = q.unfinished.PushBack(j)
@@ -131,7 +131,6 @@ func (x *publisher) awaitJob(group string, j *groupJob) outcome {
 	}}
 }
 
-// withdrawJob fails j if it is still waiting. It is called after the job's context is done.
 func (x *publisher) withdrawJob(j *groupJob) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
@@ -145,7 +144,8 @@ func (x *publisher) withdrawJob(j *groupJob) {
 	}
 }
 
-// pull sends the oldest job of b to the member that has a free slot, identified by claim.
+// pull sends the oldest job of b. The Messenger calls it when a group member has a free handler slot, which claim
+// identifies.
 func (x *publisher) pull(b *groupBacklog, claim *unicast.Claim) {
 	if !x.pulls.Enter() {
 		// Close is in progress and will drop the waiting jobs.
@@ -170,7 +170,8 @@ func (x *publisher) pull(b *groupBacklog, claim *unicast.Claim) {
 		failure.Op = "publish"
 	}
 	handled := failure == nil || failure.Outcome == unicast.Handled
-	// Carry the drop count over to the next job unless it arrived. Older releases reject jobs that carry only a count.
+	// If the drop count may not have arrived, send it again with the next job. That includes a failed count-only job,
+	// which older releases reject.
 	if !handled || j.notice && failure != nil {
 		q.unreported += missed
 	}
@@ -204,8 +205,8 @@ func (x *publisher) sendJob(claim *unicast.Claim, j *groupJob, missed int) ([]by
 		call.To = codec.TopicJobReportsSkip
 	}
 	if limit > 0 && j.large && claim.Protocol(ctx) >= protocol.LevelLinks {
-		// A large job may queue at the member for a long time. A call deadline would include that wait, so send a
-		// handler timeout instead.
+		// A large job may wait at the member for a long time before its handler starts. A call deadline would include
+		// that wait, so instead send a timeout that applies only to the handler.
 		call.Timeout, limit = x.cfg.GroupTimeout, 0
 	}
 	call.Append(j.call[:0])
@@ -228,8 +229,8 @@ func (x *publisher) rejectedLocked(j *groupJob, claim *unicast.Claim) {
 		x.dropJobLocked(j)
 		return
 	case errors.Is(j.failure, unicast.ErrNoListener) && j.done == nil:
-		// The member has unsubscribed, but this node has not been notified yet. The member may resubscribe, so keep
-		// retrying for Config.GroupWait.
+		// The member has unsubscribed, but this node has not been notified yet. The member may resubscribe, so do not
+		// exclude it, and keep retrying for Config.GroupWait.
 		if x.isOverdueLocked(j) {
 			x.dropJobLocked(j)
 			return
@@ -279,7 +280,7 @@ func (x *publisher) finishJobLocked(j *groupJob) {
 		close(j.done)
 	}
 	x.queueNoticeLocked(q)
-	if wasOldest { // Flush only depends on the oldest job
+	if wasOldest { // Flush waits only for the oldest job, so other jobs need not wake it
 		x.progress.Notify()
 	}
 }

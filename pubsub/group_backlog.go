@@ -100,8 +100,8 @@ func (g *groupRoute) backlogFor(j *groupJob) (key backlogKey, members []*peer, e
 	return key, nil, j.failure
 }
 
-// A groupBacklog holds the jobs that wait for the same slots on the same members. The Messenger pulls a job whenever
-// a slot is free.
+// A groupBacklog queues the jobs that can go to the same subscriptions on the same group members. The Messenger takes a
+// job whenever one of those members has a free handler slot.
 type groupBacklog struct {
 	key     backlogKey
 	members []string
@@ -130,7 +130,6 @@ func (x *publisher) placeLocked(j *groupJob) {
 		return
 	}
 	if j.backlog != nil && j.backlog.feed == nil {
-		// The job has waited without a subscriber, and now has one again.
 		j.orphanedAt = time.Time{}
 	}
 	switch key, members, err := g.backlogFor(j); {
@@ -146,7 +145,6 @@ func (x *publisher) placeLocked(j *groupJob) {
 
 func (x *publisher) awaitSubscriberLocked(j *groupJob) {
 	if j.done != nil || j.notice || x.isOverdueLocked(j) {
-		// Fail immediately if Publish is waiting, the job carries only a drop count, or Config.GroupWait has passed.
 		x.abandonLocked(j, ErrNoSubscribers)
 		return
 	}
@@ -235,7 +233,8 @@ func (x *publisher) takeOldestLocked(b *groupBacklog) *groupJob {
 	for b.waiting.Len() > 0 {
 		j := b.waiting.Front().Value.(*groupJob)
 		if x.node.Identity() != nil {
-			// Recheck the job's route, because a new policy may treat its topic differently from the rest of its class.
+			// Recheck the job's route. After a policy change, its topic may have different members than the other
+			// topics in this backlog.
 			x.placeLocked(j)
 		}
 		if j.backlog == b {
