@@ -140,8 +140,8 @@ func (d *dialer) dialWithPreamble(ctx context.Context, addr netip.AddrPort, prea
 
 func (d *dialer) Substitute(conn, standIn net.Conn) { d.Conns.Substitute(conn, standIn) }
 
-// closeConns closes each unicast or sp connection whose route satisfies chosen, so that its user redials. Node.mu may
-// be held.
+// closeConns closes the unicast and sp connections for whose route chosen returns true, so that those packages redial.
+// Node.mu may be held.
 func (d *dialer) closeConns(chosen func(conns.Route) bool) {
 	if taken := d.Conns.Take(chosen); len(taken) > 0 {
 		d.node.spawn(func() { // close in the background, because Close waits for reads and writes in progress
@@ -157,7 +157,7 @@ func (d *dialer) closeConns(chosen func(conns.Route) bool) {
 func (d *dialer) noteRecordLocked(previous, r *roster.Record) {
 	n := d.node
 	if r.Key == n.key || r.Observer || n.isReplacedLocked(r) {
-		// Leave the connections open. They are tracked by peer name, and r is not the peer that this name refers to.
+		// Connections are indexed by peer name, and those with r's name do not lead to r, so leave them open.
 		return
 	}
 	d.NoteRecord(previous, r)
@@ -168,21 +168,22 @@ func (d *dialer) noteRecordLocked(previous, r *roster.Record) {
 	}
 	switch {
 	case previous == nil:
-	// The next case handles a change of address. If r is a leaf, a member skips that case, because it learns of the
-	// leaf's moves from the HomeList.
+	// The next case handles a change of address. A member skips that case if r is a leaf, because members learn that a
+	// leaf has moved from its HomeList.
 	case !slices.Contains(r.Addrs(), previous.Addr) && (!r.Leaf || n.selfLocked().Leaf):
 		d.closeConns(func(route conns.Route) bool {
 			return route.Peer == r.Name && route.LeavesSite() && (!r.Leaf || route.Home == "") || route.Home == r.Name
 		})
 		n.presence.hangUpOnLocked(r.Name)
 	case r.Leaf && previous.Alive() && r.Status == roster.Failed && !n.homes.isHomelessLocked():
-		// A node that has lost its homes lists all leaves as failed, even healthy ones, so it skips this case.
+		// The leaf has failed. A node that has lost its homes skips this case, because such a node lists even healthy
+		// leaves as failed.
 		d.closeConns(func(route conns.Route) bool { return route.Peer == r.Name && !route.Watched })
 	}
 }
 
-// drain forwards the pushed messages that this node is still relaying, before the node leaves. It keeps the last part
-// of ctx's time, up to reserve, free for announcing the leave.
+// drain forwards the pushed messages that this node is still relaying, before the node leaves. It stops up to reserve
+// before ctx's deadline, so that there is time to announce the leave.
 func (d *dialer) drain(ctx context.Context, reserve time.Duration) {
 	n := d.node
 	ctx, cancel := await.Reserve(ctx, reserve, 1)
@@ -196,7 +197,8 @@ func (d *dialer) Lineage(name string, instance uint64) underlay.Lineage {
 	n := d.node
 	n.mu.RLock()
 	defer n.mu.RUnlock()
-	n.demand.needNameLocked(name) // start tracking the node, to detect its restarts and to reach it without a home
+	// Subscribe to the named node's record, which is needed to detect its restarts and to reach it without a home.
+	n.demand.needNameLocked(name)
 	lineage := underlay.Lineage{Former: n.table.Former(name)}
 	if r := n.table.Current(name); r != nil {
 		lineage.Current = r.Instance
@@ -313,7 +315,7 @@ func (h dialHost) Guard(end func(), check func() error) (release func()) {
 	return h.n.verifier.guard(&funcCloser{end}, check)
 }
 
-// funcCloser is a struct because a func cannot be a map key.
+// funcCloser adapts a function to closer. It is a struct because guard uses the closer as a map key.
 type funcCloser struct{ end func() }
 
 func (e *funcCloser) Close() { e.end() }

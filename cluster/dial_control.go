@@ -34,7 +34,7 @@ func (d *dialer) greet(ctx context.Context, conn *control.Conn, addr netip.AddrP
 	certificate := n.certificate()
 	_ = conn.Write(kind, body) // on failure, the read below returns the reason
 	kind, body, err := conn.Read()
-	// A peer that refuses an outdated instance first sends the record of the newer instance.
+	// If this node is an outdated instance, the peer sends the newer instance's record before its refusal.
 	if err == nil && kind == wire.FrameRecord {
 		n.mergeRecord(body)
 		kind, body, err = conn.Read()
@@ -100,7 +100,7 @@ func (d *dialer) sendByHome(to *roster.Record, msg []byte) error {
 	if len(conns) == 0 {
 		return fmt.Errorf("no home of the leaf %s is connected", to.Name)
 	}
-	// Check the health of the homes, unless the message is only a routine digest.
+	// Check that the homes still respond, unless the message is only a periodic digest.
 	if msg[1] != wire.MsgDigests {
 		n.homes.checkLocked()
 	}
