@@ -97,12 +97,11 @@ func (x *subscriber) serveJob(ctx context.Context, from string, c *peerCall) ([]
 	}
 	s.lagged(int(c.Number))
 	if r.Kind == codec.TopicGap {
-		// The job carries only the count of dropped messages.
 		return nil, nil
 	}
 	_, err = s.handle(limited, r)
 	skipped := errors.Is(err, ErrSkip) || errors.Is(err, ErrUnseen)
-	switch { // ErrBusy and TopicJobSkipped both send the job to another member
+	switch { // returning ErrBusy or TopicJobSkipped makes the publisher try another member
 	case skipped && c.To == codec.TopicJobReportsSkip:
 		// Unlike a rejection, a reply confirms to the publisher that its count of dropped messages has arrived.
 		return []byte{codec.TopicJobSkipped}, nil

@@ -18,8 +18,8 @@ const (
 	minLease = time.Second
 	maxLease = 10 * time.Second
 
-	// maxRemovals is how many removed selectors are remembered. A publisher that is further behind fetches all
-	// selectors.
+	// maxRemovals is how many removed selectors are remembered for incremental fetches. A publisher that has missed
+	// more removals than that fetches all selectors.
 	maxRemovals = 1024
 )
 
@@ -32,8 +32,8 @@ type interest struct {
 	notifying     context.Context // cancelled by Drain, so that an unresponsive publisher cannot block the Messenger's shutdown
 	stopNotifying context.CancelFunc
 
-	// offering and introducing are locks that are held across timers and RPCs. They are acquired in this order, and
-	// before any mutex.
+	// offering and introducing are locks that may be held while sleeping or during an RPC. Lock order: offering, then
+	// introducing, then any mutex.
 	offering     semaphore // guards offered
 	offered      bool
 	introducing  semaphore // guards introduction
@@ -110,7 +110,6 @@ func (x *interest) checkQuota(selectors ...selector) error {
 			bytes += s.size()
 		}
 	}
-	// Another subscription to existing selectors uses no quota.
 	if added == 0 || len(x.selectors)+added <= MaxPatterns && x.bytes+bytes <= x.maxBytes() {
 		return nil
 	}

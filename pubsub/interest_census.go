@@ -23,9 +23,9 @@ func (t *Topics) possibleSubscribers() (nodes []string) {
 		_, offers := m.Services[Service]
 		switch {
 		case m.Status == cluster.Left:
-			// A member that has left has no subscriptions.
 		case offers, m.Stale && m.Status == cluster.Failed:
-			// A member that failed while this node's copy of its metadata was stale may also have advertised Service.
+			// A failed member whose metadata is outdated is included too, because it may have advertised Service
+			// without this node seeing it.
 			nodes = append(nodes, m.Name)
 		case m.Status == cluster.Alive:
 			others[m.Name] = true

@@ -13,7 +13,7 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// peerInterest is a publisher's copy of the interest of one peer.
+// peerInterest is a publisher's cached copy of one peer's subscriptions.
 type peerInterest struct {
 	have, want    uint64 // the fetched revision (0 before the first fetch) and the latest announced one
 	selectors     map[selector]uint64
@@ -28,13 +28,13 @@ type peerInterest struct {
 
 	deferredUntil time.Time // earliest start of the next fetch; see deferFetchLocked
 
-	// These fields indicate whether an unresponsive peer may have subscriptions; see exemptSilentPeersLocked.
+	// These fields decide whether Publish keeps waiting for an unresponsive peer; see exemptSilentPeersLocked.
 	offers   bool // the peer's last known metadata advertises Service
 	reported bool // another node reported the peer as a subscriber, or the peer notified this node
 	exempt   bool
 
 	// These fields come from the topic directory.
-	isDeclared bool // the peer has declared its patterns
+	isDeclared bool // the peer has registered its patterns with the directory
 	maybeStale bool // the peer may subscribe to more of this node's topics than selectors shows
 
 	// These fields are used only if this node is an observer.
@@ -84,7 +84,6 @@ func (x *publisher) renewLeasesLocked() {
 		renewalRuns := now.Before(p.nextLeaseEnd)
 		switch {
 		case now.Before(p.renewAt):
-			// The lease is in its first half.
 		case now.Before(p.leaseEnd):
 			// The lease is in its second half. Publish keeps using it during the renewal.
 			p.renewing = !renewalRuns
@@ -99,8 +98,8 @@ func (x *publisher) renewLeasesLocked() {
 	}
 }
 
-// interestWaitLocked returns how much longer a Publish that started at began should wait for missing interest. A
-// peer's timeout does not restart for each message, so an unresponsive peer does not delay every Publish.
+// interestWaitLocked returns how much longer a Publish that started at began should wait for peers' subscriptions to be
+// fetched. A peer's timeout does not restart for each message, so an unresponsive peer does not delay every Publish.
 func (x *publisher) interestWaitLocked(began time.Time) (pause time.Duration) {
 	for p := range x.lacking {
 		x.hastenFetchLocked(p)
@@ -116,12 +115,12 @@ func (x *publisher) interestWaitLocked(began time.Time) (pause time.Duration) {
 	return pause
 }
 
-// exemptSilentPeersLocked stops Publish from waiting for unresponsive peers that can neither have a subscription nor be
-// the only node to know of one. Otherwise one unreachable member would make every receipt incomplete. The fetches from
-// those peers continue.
+// exemptSilentPeersLocked stops Publish from waiting for unresponsive peers that are not known to subscribe, once other
+// sources would have revealed any subscriber that they know of. Otherwise one unreachable member would make every
+// receipt incomplete. The fetches from those peers continue.
 func (x *publisher) exemptSilentPeersLocked() {
-	// A single unresponsive peer can be exempted early. Each subscriber contacts two rendezvous nodes before Known
-	// returns, so the other one has reported every subscriber.
+	// If only one peer is unresponsive, there is no need to wait for gossip. Each subscriber contacts two rendezvous
+	// nodes before Known returns, so at least one responsive node has reported that subscriber.
 	isAlone := len(x.lacking) == 1 && len(x.peers) > 1
 	for p, since := range x.lacking {
 		if p.offers || len(p.selectors) > 0 || p.presence != alive || p.instance == x.self() {
@@ -164,19 +163,19 @@ func (x *publisher) announce(i instance, revision uint64) *peer {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	if x.members == nil {
-		// This node has never published, so it has no copy to update.
+		// This node has never published, so it has no cached subscriptions to update.
 		return nil
 	}
 	p := x.peerLocked(i)
 	if p == nil || revision <= p.have {
-		// The peer has left or was not admitted, or a fetch has overtaken this notification.
+		// The peer has left or was not admitted, or this revision has already been fetched.
 		return p
 	}
 	p.want = max(p.want, revision)
 	x.noteReportedLocked(p)
 	x.hastenFetchLocked(p)
-	// For a remote subscription, Subscription.Known does the waiting. For a local one, Publish must wait, so that the
-	// subscription receives everything published after Subscribe returns.
+	// A local subscription must receive everything published after Subscribe returns, so make Publish wait for the
+	// fetch. A remote subscriber gets that guarantee by calling Subscription.Known.
 	if i == x.self() {
 		x.markLackingLocked(p)
 	}
@@ -233,7 +232,7 @@ func (x *publisher) fetch(p *peer) {
 func (x *publisher) fetchOnceLocked(p *peer) error {
 	c, lease := x.fetchCallLocked(p)
 	wasExpired, wanted, had := p.expired, p.want, p.have
-	// The reply will cover all notifications received so far.
+	// Clear the reasons for this fetch, because the reply will include every change announced so far.
 	p.expired, p.renewing, p.want = false, false, 0
 	p.nextLeaseEnd = time.Now().Add(lease) // conservative, because the peer starts the lease later
 	x.stats.Fetches++
@@ -267,7 +266,7 @@ func (x *publisher) fetchOnceLocked(p *peer) error {
 	p.exempt = false
 	p.mustAck = p.have != had && x.acknowledgesLocked(p, had)
 	awaitsOwnChange := p.instance == x.self() && p.want > p.have
-	// If the copy became outdated during the call, Publish waits for the next fetch too.
+	// Stop making Publish wait for p, unless the fetched subscriptions became outdated during the call.
 	if !p.expired && !awaitsOwnChange {
 		p.maybeStale = false
 		delete(x.lacking, p)
@@ -302,7 +301,6 @@ func (x *publisher) fetchCallLocked(p *peer) (c codec.TopicCall, lease time.Dura
 	return c, lease
 }
 
-// requestInterest returns an empty interest if the peer does not run pub/sub.
 func (x *publisher) requestInterest(p *peer, c codec.TopicCall) (codec.TopicInterest, error) {
 	reply, err := x.call(p.ctx, p.instance, c)
 	if errors.Is(err, unicast.ErrNoListener) {
@@ -337,7 +335,8 @@ func (x *publisher) installLocked(p *peer, in codec.TopicInterest) error {
 		// The rendezvous node's list of new subscribers was truncated, so any member may be a subscriber.
 		x.addPeersLocked(unicast.ServiceRep)
 	} else if in.Newcomers.Unsteady && had == 0 {
-		// Other nodes may not regard the peer as a rendezvous node yet, so subscribers may not have called it.
+		// Do not rely on p's list of subscribers. They may not regard p as a rendezvous node yet, and so may not have
+		// called it.
 		x.relied = slices.DeleteFunc(x.relied, func(w *peer) bool { return w == p })
 	}
 
