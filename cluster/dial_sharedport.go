@@ -39,7 +39,7 @@ func (d *dialer) dialOwnGossipPort(ctx context.Context, port wire.Port) (net.Con
 func (d *dialer) ownAddr(port uint16) netip.AddrPort {
 	host := d.node.transport.Bound.Addr()
 	if host.IsUnspecified() {
-		host = netip.AddrFrom4([4]byte{127, 0, 0, 1}) // an IPv6 wildcard also accepts IPv4
+		host = netip.AddrFrom4([4]byte{127, 0, 0, 1}) // a socket bound to the IPv6 wildcard also accepts IPv4
 	}
 	return netip.AddrPortFrom(host, port)
 }
@@ -55,7 +55,8 @@ func (d *dialer) port(number uint16) func(context.Context, net.Conn) {
 }
 
 // isMailboxPort reports whether this node advertises its Messenger at port. Such a port must be reachable through the
-// gossip port even if it was not registered with Share, which happens if the Messenger's Directory hides Node.Router.
+// gossip port even if the Messenger did not register it with Share, which a Messenger cannot do if its Directory lacks
+// the Router method.
 func (d *dialer) isMailboxPort(port uint16) bool {
 	own := d.node.record(d.node.key)
 	at := netip.AddrPortFrom(own.Addr.Addr(), port).String()
