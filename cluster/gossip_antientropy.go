@@ -17,12 +17,12 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 )
 
-// exchangeTrips is the number of round trips allowed for a state exchange: three for each of up to three streams, plus
-// a margin.
+// exchangeTrips is the number of round trips allowed for a state exchange. An exchange opens up to three streams of
+// three round trips each, and the rest is a margin.
 const exchangeTrips = 12
 
 // exchange performs a full state exchange (a memberlist join or push/pull) with the node at addr. On success, this node
-// has the peer's member list, and the peer lists this node unless the peer is very slow.
+// has the peer's member list. The peer has also merged this node's state, unless the wait for that timed out.
 func (j *joiner) exchange(ctx context.Context, addr netip.AddrPort) error {
 	began := time.Now()
 	err := j.pushPull(ctx, addr)
@@ -54,7 +54,7 @@ func (j *joiner) pushPull(ctx context.Context, addr netip.AddrPort) error {
 	}
 	err = explainExchange(n.identity, explainHandshake(n.identity, ticket.DialErr), err)
 	if rejected, ok := errors.AsType[*CertificateError](err); ok && ticket.DialErr == nil && certificate != nil {
-		n.verifier.noteRefusal(addr, certificate, rejected) // without a DialErr, it was the peer that rejected this node
+		n.verifier.noteRefusal(addr, certificate, rejected) // the dial succeeded, so the peer rejected this node, not the reverse
 	}
 	return err
 }
@@ -74,7 +74,8 @@ func (j *joiner) localState() []byte {
 	var left []*roster.Record
 	n.mu.RLock()
 	records := []*roster.Record{n.selfLocked()}
-	for r := range n.table.Gossipers() { // leaves are omitted: their homes report them, and earlier releases would reject their records
+	// Omit leaves, because their homes report them and earlier releases would reject their records.
+	for r := range n.table.Gossipers() {
 		if r.Status == roster.Left {
 			left = append(left, r)
 		} else if s.Signed && r.Alive() && r.Key != n.key && r.Stamp > n.table.InMemberlist[r.Key] {
@@ -112,7 +113,7 @@ func (j *joiner) mergeState(b []byte) {
 		return
 	}
 	if s.From.ID == n.instance {
-		// This node has dialed itself under another address. pushPull reports that.
+		// This node has dialed itself under another address. pushPull sees the counter change and returns ErrSelf.
 		j.selfExchanges.Add(1)
 		return
 	}
@@ -140,7 +141,7 @@ const (
 	digestSize  = 1 + 8
 	settledSize = digestSize + 8
 
-	digestIntervals = 10 // a mismatch triggers a repair only this many gossip intervals after the last match
+	digestIntervals = 10 // gossip intervals that must pass after the last match before a repair
 	digestMisses    = 2  // consecutive mismatches that trigger a repair
 )
 
@@ -226,9 +227,9 @@ func (j *joiner) repairDelay() time.Duration {
 // consecutive mismatches, and no match within the last delay. While repairs have no effect, the backoff between them
 // doubles up to maxBackoff.
 //
-// The delay counts from the last match rather than the last change, because tags and observers may change continuously.
-// The backoff is needed because a mismatch can be permanent, for example if one node rejects a member that the others
-// accept.
+// The delay counts from the last match, not from the last change to the member list, because constantly changing tags
+// or observers would otherwise postpone the repair forever. The backoff is needed because a mismatch can be permanent,
+// for example if one node rejects a member that the others accept.
 func (c *comparison) repairDue(same bool, now time.Time, delay, maxBackoff time.Duration) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
