@@ -53,7 +53,6 @@ func (s *Subscription) Known(ctx context.Context) error {
 			missing = x.introduce(ctx)
 		}
 		if missing == nil {
-			// All publishers have been found. Each must confirm the revision.
 			missing, progress = x.unconfirmedBy(s.revision)
 		}
 		if missing == nil {
@@ -120,8 +119,8 @@ func (x *interest) watchLocked(publisher instance, kind watchKind) (*watcher, er
 	return w, nil
 }
 
-// sweepLocked periodically removes publishers and new subscribers that have left. It also removes new subscribers once
-// gossip has had time to announce them. x.mu is held.
+// sweepLocked unregisters the publishers that have left. It also deletes the subscribers in x.newcomers that have left
+// or are older than newcomerTime. It does nothing if it ran recently. x.mu is held.
 func (x *interest) sweepLocked() {
 	if time.Since(x.swept) < time.Second+time.Duration(len(x.selective))*sweepGapPerPublisher {
 		return
@@ -148,10 +147,10 @@ func (x *interest) sweepLocked() {
 // may still rely on notifications. Such a publisher is kept in x.lapsed, and is registered again when it reappears.
 func (x *interest) retireLocked(w *watcher) {
 	if x.watcherLocked(w.instance) != w {
-		// sweepLocked or the notify goroutine has already retired w.
 		return
 	}
-	// Selective publishers are not kept in x.lapsed, because the directory reports the changes that they miss.
+	// Publishers in x.selective need no entry in x.lapsed, because the topic directory tells them of the changes that
+	// they miss.
 	isSelective := x.selective[w.instance] != nil
 	delete(x.watchers, w.instance)
 	delete(x.selective, w.instance)
@@ -197,7 +196,7 @@ func (x *interest) awaitLapsed() {
 	}
 }
 
-// reviveLapsedLocked re-registers the lapsed publishers that are listed as alive again. x.mu is held.
+// reviveLapsedLocked re-registers the publishers in x.lapsed that have reappeared as live members. x.mu is held.
 func (x *interest) reviveLapsedLocked() {
 	for name, c := range x.lapsed {
 		if x.presenceOf(c.instance) == alive {

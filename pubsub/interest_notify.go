@@ -10,24 +10,27 @@ import (
 )
 
 const (
-	// Changes during the gap between two notifications are batched. The gap grows with the number of publishers, so that
-	// a node sends fewer than 2,000 notifications per second.
+	// These constants set the minimum interval between two notifications to one publisher. Changes within that interval
+	// are batched. The interval grows with the number of publishers, so that a node sends fewer than 2,000
+	// notifications per second.
 	minGap          = 10 * time.Millisecond
 	gapPerPublisher = 500 * time.Microsecond
 
-	// If more than promptLeaves notifications are pending, those to leaves are spaced gapPerLeaf apart, to match the
-	// homes' rate limit on connections to leaves. The delay is acceptable because most leaves learn of a subscription
-	// from their homes and, in a large fleet, confirm it by fetching.
+	// When the number of pending notifications exceeds promptLeaves, leaves are notified one at a time, with a pause of
+	// gapPerLeaf. This keeps within the homes' rate limit on connections to leaves. The delay is acceptable because
+	// most leaves need no notification: they learn of a subscription from their homes and, in a large fleet, confirm it
+	// on their own.
 	promptLeaves = 256
 	gapPerLeaf   = 20 * time.Millisecond
 
-	// These constants limit the first notification of each leaf; see awaitFirstContact.
+	// These constants throttle the first notification to each leaf; see awaitFirstContact.
 	maxFirstContacts = 4
 	slowContact      = time.Second // a notification this slow suggests a retransmitted SYN
 	slowContactPause = 20 * time.Second
 
-	// confirmationTime is how long a notification is delayed after a leaf's first fetch, so that the leaf can confirm
-	// the revision with a second fetch. Older releases do so only in a large fleet.
+	// confirmationTime is how long a notification is delayed after a leaf's first fetch. The leaf may confirm the
+	// revision with a second fetch in that time, which makes the notification unnecessary. Leaves of older releases
+	// send that fetch only in a large fleet.
 	confirmationTime = 200 * time.Millisecond
 )
 
@@ -39,8 +42,8 @@ func (x *interest) requireLocked(w *watcher, revision uint64) {
 	}
 }
 
-// paceLeaf rate-limits the notification of leaf w while many notifications are pending. If w confirms while waiting for
-// its turn, the pause is skipped.
+// paceLeaf rate-limits notifications to leaves while many notifications are pending. It skips the pause if w confirms
+// its revision while waiting for x.leafPacer.
 func (x *interest) paceLeaf(w *watcher) {
 	if !x.needsPacing(w) || !x.leafPacer.acquire(x.notifying) {
 		return
@@ -57,7 +60,8 @@ func (x *interest) needsPacing(w *watcher) bool {
 	return len(x.unconfirmed) > promptLeaves && x.isDueLeafLocked(w)
 }
 
-// isDueLeafLocked reports whether w is a live leaf that has declared its topics and lacks a revision. x.mu is held.
+// isDueLeafLocked reports whether w is a live leaf that uses the topic directory and has yet to confirm a revision.
+// x.mu is held.
 func (x *interest) isDueLeafLocked(w *watcher) bool {
 	if x.selective[w.instance] == nil || w.confirmed >= w.needed {
 		return false
@@ -75,8 +79,8 @@ func (w *watcher) noteFetchLocked() {
 }
 
 // awaitFirstContact limits concurrent notifications to leaves that have never confirmed a revision. The homes already
-// tell such leaves to connect to this node, and a notification would open a second, competing connection. A leaf stops
-// waiting for a slot once it has fetched, so unresponsive leaves cannot delay it.
+// tell such leaves to connect to this node, and a notification would open a second, competing connection. Once w has
+// fetched, the call stops waiting for a slot, so that unresponsive leaves holding the slots cannot delay w.
 //
 // The limit does not apply in a large fleet with few pending notifications. Leaves there delay their first fetch, and
 // the notification is what cancels that delay.
@@ -107,7 +111,7 @@ func (x *interest) awaitFirstContact(w *watcher) (release func()) {
 func (x *interest) startFirstContact(w *watcher) (release func()) {
 	begun := time.Now()
 	return func() {
-		// The notification and the fetch that it causes each need a new connection.
+		// Allow for two connection setups: one for the notification, and one for the fetch that it triggers.
 		if time.Since(begun) < slowContact+2*x.firstCallTime(w.name) {
 			x.firstContacts.release()
 			return

@@ -16,9 +16,9 @@ import (
 )
 
 // Gossip tells publishers which members subscribe, but a subscriber cannot know when the gossip has reached all of
-// them. To close this gap, publishers and new subscribers call the same few members, the rendezvous nodes. Of any two
-// callers, the later one learns of the earlier one. A node that cannot rely on the rendezvous nodes calls all members
-// instead.
+// them. Publishers and new subscribers therefore call the same few members, the rendezvous nodes. Whichever of a
+// publisher and a subscriber calls later learns of the other. A node that cannot rely on the rendezvous nodes calls all
+// members instead.
 //
 // Leaves are never rendezvous nodes, because they may sleep and older releases do not list them. A leaf that uses the
 // topic directory needs the rendezvous nodes only while the cluster has older nodes.
@@ -50,9 +50,9 @@ func hashOf(name string) uint64 { return uint64(crc32.ChecksumIEEE([]byte(name))
 // rendezvousNodes returns the live rendezvous nodes, and whether each is steady, which means that all nodes should
 // agree on its role. A node that has just joined or has just replaced another rendezvous node is not steady.
 //
-// A node cannot tell the age of the members that it found on joining, so each rendezvous node also reports whether it
-// considers itself steady. A newly joined node considers itself steady only if it is among the oldest members. Without
-// that exception, all nodes of a new cluster would call each other.
+// A node cannot tell how long the members that it found on joining have been in the cluster, so each rendezvous node
+// also reports whether it considers itself steady. A newly joined node does not, unless it is among the oldest members.
+// Without that exception, a new cluster would have no steady nodes, and every node would call every other.
 func (t *Topics) rendezvousNodes() (steady map[instance]bool) {
 	type ranked struct {
 		*cluster.Member
@@ -80,7 +80,9 @@ func (t *Topics) rendezvousNodes() (steady map[instance]bool) {
 				}
 				continue
 			}
-			appeared := recent && m.Since.Sub(t.opened) > gossipTime // excludes the members that this node found on joining
+			// Members first seen while this node was starting do not count as new, because they may have joined long
+			// ago.
+			appeared := recent && m.Since.Sub(t.opened) > gossipTime
 			i := instance{m.Name, m.Instance}
 			if i == self && by == byHash {
 				appeared = recent || justJoined
@@ -96,8 +98,8 @@ func (t *Topics) rendezvousNodes() (steady map[instance]bool) {
 	return steady
 }
 
-// recipients returns the other live nodes that the topic directory does not cover, and whether each advertises
-// service.
+// recipients returns the other live nodes, and whether each advertises service. It omits leaves if a topic directory is
+// available.
 func (t *Topics) recipients(service string) map[string]bool {
 	if t.deps.directory.View().IsFlat {
 		return t.node.Recipients(service)
@@ -176,12 +178,13 @@ func (x *interest) introduce(ctx context.Context) (missing []string) {
 		// A quorum has reported the publishers, so the unresponsive rendezvous nodes do not matter.
 		missing = nil
 	case reliable+open < quorum:
-		// Publishers may have registered with other rendezvous nodes, so ask every member directly.
+		// Too few rendezvous nodes are reliable to form a quorum, so they may not know every publisher. Ask every
+		// member directly.
 		missing = x.introduceTo(ctx, x.instancesWith(unicast.ServiceRep), func() bool { return false })
 		missing = append(missing, x.watchUndeclaredLeaves(ctx)...)
 	}
 	if missing == nil {
-		// If only this node responded, repeat the introduction next time, because it may join a cluster later.
+		// If only this node responded, it may not have joined a cluster yet, so repeat the introduction next time.
 		*in = introduction{complete: len(in.reliable) > 1}
 	}
 	return missing
@@ -254,10 +257,12 @@ func (x *interest) learnPublishers(ctx context.Context, member instance) (isReli
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	for _, p := range answer.Publishers.Named {
-		_, _ = x.watchLocked(instance{p.Name, p.ID}, allChanges) // watchLocked logs a rejection, unless the instance is unverified
+		_, _ = x.watchLocked(instance{p.Name, p.ID}, allChanges) // watchLocked does any logging of a rejection
 	}
 	if answer.Leased > 0 {
-		x.addLeaseLocked(0, min(answer.Leased, maxLease)) // revision 0, because the observer may never have fetched from this node
+		// An observer may be using a cached list of subscribers that omits this node. Revision 0 makes every Known call
+		// wait for that lease to expire.
+		x.addLeaseLocked(0, min(answer.Leased, maxLease))
 	}
 	return !answer.Publishers.Cut && !answer.Publishers.Unsteady, nil
 }
@@ -292,8 +297,8 @@ func (x *interest) serveIntroduce(ctx context.Context, from instance, isDeclared
 	return answer.Append(nil, x.mail.MaxReserved()), nil
 }
 
-// listContactsLocked lists the contacts that may be alive. If the list is truncated, the receiver falls back to its
-// member list. The newest contacts may be missing from that, so they come first. x.mu is held.
+// listContactsLocked lists the contacts that may be alive, newest first. If the reply is truncated, the receiver falls
+// back to its own member list, which is most likely to lack the newest contacts. x.mu is held.
 func (x *interest) listContactsLocked(contacts []*contact) (t codec.TopicInstances) {
 	t.Unsteady = !x.rendezvousNodes()[x.self()]
 	slices.SortFunc(contacts, func(a, b *contact) int { return b.seen.Compare(a.seen) })
