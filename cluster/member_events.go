@@ -92,7 +92,8 @@ func (s *subscription) next(ctx context.Context, done <-chan struct{}) (Event, b
 	s.mu.Lock()
 	s.queued.Await(&s.mu, ctx.Done(), done, func() bool { return len(s.queue) > 0 })
 	if lost := s.lost; lost > 0 || len(s.queue) == 0 {
-		// Report a loss before the events that follow it. An empty queue means that the wait was interrupted.
+		// Report dropped events before the queued ones. If there are neither, ctx was cancelled or the node has
+		// stopped.
 		s.lost = 0
 		s.mu.Unlock()
 		return Event{Type: EventLagged, Lost: lost, Time: time.Now()}, lost > 0
@@ -108,7 +109,7 @@ func (s *subscription) next(ctx context.Context, done <-chan struct{}) (Event, b
 func (v *view) logEvent(kind EventType, r *roster.Record) {
 	n := v.node
 	attrs := []any{"peer", r.Name, "addr", r.Addr.String()}
-	if r.Leaf { // the attribute explains an odd address such as 127.0.0.1
+	if r.Leaf { // explains to the log's reader why the address may be local, such as 127.0.0.1
 		attrs = append(attrs, "leaf", true)
 	}
 	line := func(level slog.Level, msg string) { n.memberLog.Line(r.Name, level, msg, attrs...) }
@@ -116,7 +117,9 @@ func (v *view) logEvent(kind EventType, r *roster.Record) {
 	case r.Key == n.key:
 		// Events about this node are not logged.
 	case kind == EventJoined && r.Leaf && n.settings.LeavesOnDemand && (n.isLeaf() || n.settings.Observer):
-		n.log.Debug("tracking a leaf", attrs...) // not logged as a join, because the leaf may have joined long ago
+		// With LeavesOnDemand, this node lists a leaf only once it looks the leaf up. The leaf may have joined long
+		// ago, so do not log a join.
+		n.log.Debug("tracking a leaf", attrs...)
 	case kind == EventJoined:
 		line(slog.LevelInfo, "member joined")
 		if r.Addr.Addr().IsLoopback() && !r.Leaf && !n.transport.Advertise.Addr().IsLoopback() {
@@ -135,12 +138,12 @@ func (v *view) logEvent(kind EventType, r *roster.Record) {
 // Node.storeLocked keeps it up to date.
 type view struct {
 	node       *Node
-	members    atomic.Int64   // live instances that gossip
-	alive      atomic.Int64   // live instances, including leaves
-	metPeer    atomic.Bool    // another node was alive at some time
+	members    atomic.Int64 // live instances that gossip
+	alive      atomic.Int64 // live instances, including leaves
+	metPeer    atomic.Bool
 	generation atomic.Uint64  // the table's version
 	advanced   await.Notifier // notified when generation increases
-	changed    await.Notifier // notified by noteChange
+	changed    await.Notifier
 
 	subscribers map[*subscription]struct{} // guarded by Node.mu
 }
@@ -172,7 +175,7 @@ func (v *view) countMembersLocked() {
 	wasAlone := v.isAlone()
 	v.alive.Store(int64(v.node.table.Live))
 	if wasAlone && !v.isAlone() && v.node.trust != nil {
-		// Catch up on revocations, because the first peer may have been revoked while this node was alone.
+		// Fetch any revocations that this node missed while it was alone, because they may include the new peer.
 		v.node.trust.MarkStale()
 	}
 }
@@ -191,5 +194,6 @@ func (v *view) nextVersion() <-chan struct{} { return v.advanced.Next() }
 
 func (v *view) nextChange() <-chan struct{} { return v.changed.Next() }
 
-// noteChange wakes the readers that wait for a change to a member, the policy or the Refusal.
+// noteChange wakes the goroutines that wait on nextChange. It is called when a member, the access policy or the
+// cluster's refusal of this node changes.
 func (v *view) noteChange() { v.changed.Notify() }

@@ -18,7 +18,9 @@ func (a nodeAPI) AwaitServices(ctx context.Context, node string) (since time.Tim
 			return until
 		}
 		since = r.Since
-		if r.Alive() && r.Behind() && !n.settings.FetchOnDemand { // with FetchOnDemand, the reader starts the fetch and waits for it
+		// Wait for the node's changed services to be fetched. With FetchOnDemand, the lookup that needs them does that
+		// instead.
+		if r.Alive() && r.Behind() && !n.settings.FetchOnDemand {
 			until = n.catalog.fetcher.Update(n.ctx, node, r, n.table.Live, true)
 		}
 		return until
@@ -39,8 +41,8 @@ func (a nodeAPI) HasLeft(ctx context.Context, node string, instance uint64, wait
 	return hasLeft
 }
 
-// awaitTable calls check with n.mu held, and again after each change to the table. It returns once the deadline from
-// the most recent call has passed, or ctx is done.
+// awaitTable waits for a condition on the table. It calls check with n.mu held, initially and after each change. check
+// returns the time until which to keep waiting, or zero to stop. The wait also stops when ctx is done.
 func (n *Node) awaitTable(ctx context.Context, check func() (until time.Time)) {
 	for {
 		changed := n.view.nextChange()
@@ -52,7 +54,9 @@ func (n *Node) awaitTable(ctx context.Context, check func() (until time.Time)) {
 		}
 		select {
 		case <-changed:
-		case <-time.After(min(remaining, n.settings.gossipInterval()/4)): // poll, because the departure of a replaced instance signals no change
+		// Also poll, because nextChange does not fire when an instance leaves after a newer one has taken over its
+		// name.
+		case <-time.After(min(remaining, n.settings.gossipInterval()/4)):
 		case <-ctx.Done():
 			return
 		}

@@ -29,7 +29,8 @@ import (
 //     the instance had failed.
 
 const (
-	// maxChecks limits the concurrent checks. Further instances wait, and stay listed as alive.
+	// maxChecks limits the number of concurrent checks. An instance that is waiting for its check stays listed as
+	// alive.
 	maxChecks = 128
 
 	// exchangesPerCheck is how many members, on average, exchange states with an instance that has passed a check.
@@ -39,8 +40,8 @@ const (
 	// fails.
 	maxExtendedProbes = 3
 
-	// All members check an instance at about the same time. These delays are multiplied by the cluster size to spread
-	// out the handshakes.
+	// All members check an instance at about the same time. To spread out their handshakes, each member delays its
+	// first check and its later checks in proportion to the cluster size, by these amounts per member.
 	firstCheckSpread = time.Millisecond
 	checkSpread      = 10 * time.Millisecond
 )
@@ -69,8 +70,8 @@ type checkKey struct {
 	listedAlive bool
 }
 
-// startLocked starts liveness checks of r, and reports whether they are running. Only the newest instance of a name
-// is checked, so a restart causes no checks. Node.mu is held.
+// startLocked starts liveness checks of r, and reports whether they are running. It does not check an instance that a
+// newer one has replaced, for example after a restart. Node.mu is held.
 func (l *liveness) startLocked(r *roster.Record) bool {
 	n := l.node
 	if r.Observer || n.isReplacedLocked(r) || n.presence.reliesOnHomesLocked(r) {
@@ -125,7 +126,7 @@ func (l *liveness) run(ctx context.Context, r *roster.Record) {
 	n := l.node
 	pause := rand.N(time.Duration(n.view.gossiping()+1) * firstCheckSpread)
 	if n.timing.isOverloaded() {
-		pause += n.timing.probeGrace() // the refutation may be waiting in this node's queues
+		pause += n.timing.probeGrace() // the instance may have refuted the report in a packet that is not processed yet
 	}
 	for await.Sleep(ctx, pause) {
 		select {
@@ -146,10 +147,10 @@ func (l *liveness) run(ctx context.Context, r *roster.Record) {
 // check performs one liveness check. The first probe has a short timeout and uses no relay, so that crashes are
 // detected quickly.
 //
-// If data from the member arrived during the suspicion, its uplink may just be congested. The member then gets a second
-// probe with a longer timeout, which may use a relay, and further probes while its gossip keeps arriving. A refused
-// connection does not end the check, because a firewall may have caused it. Received data alone does not prove
-// liveness, because it can stay in the kernel's buffers long after the sender has died.
+// If that probe fails although data from the member arrived recently, the member's uplink may just be congested. The
+// member then gets a second probe with a longer timeout, which may use a relay, and further probes while its gossip
+// keeps arriving. A refused connection does not end the check, because a firewall may have caused it. Received data
+// alone does not prove liveness, because it can stay in the kernel's buffers long after the sender has died.
 func (l *liveness) check(ctx context.Context, r *roster.Record) bool {
 	n := l.node
 	suspected := time.Now().Add(-n.settings.shortestSuspicion())
@@ -180,7 +181,7 @@ func (l *liveness) timeout() time.Duration {
 	case n.timing.isOverloaded():
 		return p.retryDial + 4*n.timing.probeGrace()
 	case n.identity != nil:
-		return p.retryDial // allow more time, because the check is the only defense against a forged report
+		return p.retryDial // allow more time, because only this check stops a forged failure report
 	default:
 		return p.queryTimeout
 	}
@@ -188,7 +189,8 @@ func (l *liveness) timeout() time.Duration {
 
 // isRunning reports whether the instance is running. It probes until the result is certain or the timeout expires.
 //
-// Probes of unlisted instances are rate-limited, because an instance could announce a third party's address.
+// Probes of an instance that is not listed as alive are rate-limited, because its record could direct them at a third
+// party's address.
 func (l *liveness) isRunning(ctx context.Context, r *roster.Record, timeout time.Duration) bool {
 	n := l.node
 	rate := pace.Rate{Every: n.settings.profile.queryTimeout / 4, Burst: 8}

@@ -24,7 +24,7 @@ import (
 type publisher struct {
 	node *Node
 
-	// Node.mu guards this block, which changes together with the record in the table.
+	// Node.mu guards the next four fields, which change together with this node's record in the table.
 	metadata codec.Metadata
 	own      servicesync.Own // services that are not in the metadata
 	encoded  []byte          // encoded form of metadata
@@ -132,8 +132,8 @@ func (p *publisher) setWithLocked(own servicesync.Own, change func(*codec.Metada
 		return err
 	}
 	if bytes.Equal(encoded, p.encoded) && bytes.Equal(signer, p.signer) {
-		// Peers would see no difference, so skip signing. Still save the addresses, because one that does not fit in
-		// the record may have changed.
+		// The encoded record is unchanged, so skip signing. Still save the full list of additional addresses, because
+		// an address that did not fit in the record may have changed.
 		p.metadata.Also = also
 		return nil
 	}
@@ -155,7 +155,7 @@ func (p *publisher) setWithLocked(own servicesync.Own, change func(*codec.Metada
 
 // fittingAddresses returns as many of md.Also as fit in the record. Tags and services take priority.
 func (p *publisher) fittingAddresses(md codec.Metadata) []netip.Addr {
-	md.Revision = 0 // clearing the revision also omits the service filter
+	md.Revision = 0 // measure without the revision and the service filter; a zero revision omits both
 	space := codec.MaxMetadata - p.signingOverhead() - revisionSize
 	for ; len(md.Also) > 0; md.Also = md.Also[:len(md.Also)-1] {
 		if encoded, err := md.Append(nil); err == nil && len(encoded) <= space {
@@ -165,8 +165,8 @@ func (p *publisher) fittingAddresses(md codec.Metadata) []netip.Addr {
 	return nil
 }
 
-// revisionSize is the size of Metadata.Revision in bytes. sign reserves this space, so that a service can always be
-// added.
+// revisionSize is the size of Metadata.Revision in bytes. sign always reserves this space, because a node whose
+// services outgrow the metadata must be able to publish a revision of its service list instead.
 const revisionSize = 36
 
 // signingOverhead returns the maximum number of bytes that sign adds.
@@ -203,8 +203,8 @@ func (p *publisher) sign(encoded []byte, hasRevision bool, lastStamp uint64) ([]
 	return r.Append(nil)
 }
 
-// flush passes changed metadata to memberlist, and to the homes if this node is a leaf. It must be called before a
-// state exchange, which sends memberlist's copy.
+// flush passes changed metadata to memberlist, and to the homes if this node is a leaf. Call it before a state
+// exchange, which would otherwise send memberlist's outdated copy of the record.
 //
 // The lock is a channel because flush waits on a timer, and simulated time does not advance while a goroutine is
 // blocked on a mutex.
@@ -256,7 +256,8 @@ func (p *publisher) flushLater() {
 func (p *publisher) announceRecord() {
 	n := p.node
 	p.flush()
-	if n.identity == nil { // leave unsigned records to gossip, because only memberlist can order them
+	// Send only signed records directly. An unsigned record has no timestamp, so only memberlist's gossip can order it.
+	if n.identity == nil {
 		return
 	}
 	msg := wire.UserMsg(wire.MsgRecord, n.record(n.key).Raw)

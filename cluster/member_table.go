@@ -22,16 +22,18 @@ import (
 // arrives from memberlist (admit), directly from a peer (mergeRecord) or from a home (leaf_presence.go), and passes
 // through applyLocked to storeLocked.
 
-// admit returns an error if memberlist must not accept the record. It applies a goodbye immediately, because
-// memberlist ignores one from an instance that it considers dead.
+// admit decides whether memberlist may accept a gossiped record, and returns the reason if not. If the record is a
+// goodbye, admit also applies it to the table, because memberlist ignores the goodbye of an instance that it considers
+// dead.
 func (n *Node) admit(r *roster.Record) error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.timing.tuneLocked() // tune here, where memberlist's node lock is held
+	n.timing.tuneLocked() // called here because it needs memberlist's node lock, which admit's caller holds
 	known := n.table.Get(r.Key)
 	rejected := &n.stats.Rejected
 	if n.presence.reliesOnHomesLocked(r) || known != nil && known.Leaf && known.Stamp >= r.Stamp {
-		// One of the two nodes is a leaf, or this is delayed gossip from before the peer became one.
+		// Leaves take no part in gossip. Either the peer or this node is a leaf, or the record is delayed gossip from
+		// before the peer became a leaf.
 		return errLeafRecord
 	}
 	if known != nil && r.Leaving {
@@ -79,7 +81,8 @@ func (n *Node) sendRejection(r *roster.Record, err error) {
 	}
 	current := n.current(r.Name)
 	switch {
-	case err == errStale && current != nil: // lets the peer raise its epoch if its clock went backward
+	// Send the record that outranks the peer, so that the peer can raise its epoch if its clock went backward.
+	case err == errStale && current != nil:
 		_ = n.sendPacket(r, wire.UserMsg(wire.MsgRecord, current.Raw))
 	case err == errFull: // lets the peer log the reason
 		_ = n.sendPacket(r, wire.UserMsg(wire.MsgFull, []byte{wire.FullCluster}))
@@ -88,9 +91,9 @@ func (n *Node) sendRejection(r *roster.Record, err error) {
 	}
 }
 
-// mergeRecord applies a signed record from an ack, a state exchange or a user message. These paths bypass memberlist,
-// whose alive messages can be blocked by a forged incarnation number. It returns the record, or nil if the record is
-// invalid or this node's own.
+// mergeRecord applies a signed record from an ack, a state exchange or a user message. Such records bypass memberlist,
+// so they arrive even if a forged incarnation number makes memberlist ignore the peer's alive messages. mergeRecord
+// returns the parsed record, or nil if it is invalid or this node's own.
 func (n *Node) mergeRecord(raw []byte) *roster.Record {
 	if n.identity == nil {
 		n.count(&n.stats.Rejected.Unsigned)
@@ -115,7 +118,7 @@ func (n *Node) mergeRecord(raw []byte) *roster.Record {
 		// Record the unknown instance's goodbye, so that delayed gossip does not list it.
 		n.noteGoodbyeLocked(r.Key)
 	case n.table.HasLeft(r.Key), ownName:
-		// The record predates the goodbye, or has this node's name, which member_conflict.go handles.
+		// Ignore the record of an instance that has left. member_conflict.go handles records with this node's name.
 	case n.isStaleLocked(r):
 		n.count(&n.stats.Rejected.Stale)
 	case n.table.HasCapacityFor(r) && n.liveness.hasCapacityLocked():
@@ -154,7 +157,8 @@ func (n *Node) applyLocked(r *roster.Record) {
 	}
 	n.storeLocked(r)
 	if n.presence.reliesOnHomesLocked(r) {
-		// The record alone does not keep the node alive. A home must report it as alive within the grace period.
+		// memberlist does not probe between these nodes, because one of them is a leaf. The peer is marked as failed
+		// unless a home reports it as alive within the grace period.
 		n.liveness.stopLocked(r)
 		n.presence.failUnlessReportedLocked(r.Key)
 	} else if known != nil && known.Leaf {
@@ -188,7 +192,7 @@ func (n *Node) storeLocked(r *roster.Record) {
 	n.view.countMembersLocked()
 	n.view.advance()
 	if before == after {
-		// The record belongs to an observer, or to an instance that is not current for its name.
+		// The member list is unchanged: the record belongs to an observer, or to an instance that another has replaced.
 		return
 	}
 	n.view.noteRecord(after)
@@ -220,7 +224,7 @@ func (n *Node) markFailedLocked(key string) {
 	}
 }
 
-// applyGoodbye applies a peer's unsigned goodbye. It may correct Failed to Left.
+// applyGoodbye marks a peer as left after its unsigned goodbye, even if the peer was already marked as failed.
 func (n *Node) applyGoodbye(key string) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -239,7 +243,8 @@ func (n *Node) applyGoodbye(key string) {
 	}
 }
 
-// noteGoodbyeLocked is called when an instance leaves, before its record changes. n.mu is held.
+// noteGoodbyeLocked records that an instance has left gracefully, and stops monitoring it. Call it before storing the
+// instance's new status. n.mu is held.
 func (n *Node) noteGoodbyeLocked(key string) {
 	if !n.table.NoteGoodbye(key) {
 		// The goodbye is a repeat, or the instance was not listed as alive.
@@ -251,11 +256,11 @@ func (n *Node) noteGoodbyeLocked(key string) {
 		n.quiet.Line("conflict "+r.Name, slog.LevelWarn, "two nodes ran under the same name, and the older one has stopped; give each node a unique name",
 			"peer", r.Name, "addr", winner.Addr.String(), "stopped", r.Addr.String())
 	}
-	// Inject a leave message into memberlist, because its own get lost when many nodes leave at once. memberlist would
-	// then keep probing the departed nodes, blame their silence on this node's health, and probe up to eight times more
-	// slowly.
+	// Inject a leave message into the local memberlist, because the one that the peer gossips can be lost when many
+	// nodes leave at once. memberlist would then keep probing the departed nodes, blame their silence on this node's
+	// health, and probe up to eight times more slowly.
 	if r.Observer {
-		// An observer does not gossip its own leave, so there is nothing to wait for.
+		// An observer gossips no leave message, so do not wait for one to arrive.
 		n.declareLeftAfter(key, 0)
 	} else {
 		n.declareLeftAfter(key, spreadIntervals)
@@ -365,8 +370,8 @@ func (n *Node) isReplacedLocked(r *roster.Record) bool {
 // isAloneLocked reports whether this node lists no other member as alive. n.mu is held.
 func (n *Node) isAloneLocked() bool { return n.table.Live-n.table.Observers <= 1 }
 
-// isMember reports whether the transport may probe an instance at addr. The check is needed because memberlist keeps
-// probing briefly after a goodbye.
+// isMember reports whether the transport may probe an instance at addr. Without this check, memberlist would keep
+// probing an instance briefly after its goodbye.
 func (n *Node) isMember(key string, addr netip.AddrPort) bool {
 	n.mu.RLock()
 	defer n.mu.RUnlock()
