@@ -171,8 +171,8 @@ const (
 	heldCost = 256
 )
 
-// heldGossip defers sending and applying broadcasts while the node may have missed a revocation (Node.gate is closed).
-// The goroutines involved also handle membership traffic, so they cannot simply block.
+// heldGossip queues the sending and applying of broadcasts while the node may have missed a revocation (Node.gate is
+// closed). The calling goroutines cannot block instead, because they also handle membership traffic.
 type heldGossip struct {
 	mu    sync.Mutex
 	steps []func()
@@ -244,7 +244,7 @@ const (
 //
 //	GossipNodes/GossipInterval × floor(packet/(size+3)) / T
 //
-// messages per second. Adding nodes does not add capacity.
+// messages per second, where size includes the 2-byte wire.MsgHeader. Adding nodes does not add capacity.
 type gossip struct {
 	queue  memberlist.TransmitLimitedQueue
 	packet int // bytes per packet available to messages
@@ -285,8 +285,8 @@ func (g *gossip) refillLocked(rate float64, now time.Time) (size float64) {
 	return size
 }
 
-// hasSpareBudget reports whether the token bucket is more than half full. Repairs of direct broadcasts use only the
-// upper half, so that they cannot starve nodes that depend on gossip.
+// hasSpareBudget reports whether the token bucket is more than half full. A direct broadcast is resent by gossip only
+// in that case, so that the resends cannot starve nodes that depend on gossip.
 func (g *gossip) hasSpareBudget(now time.Time) bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -306,8 +306,8 @@ func (g *gossip) enqueue(payload []byte, relay, transmit bool, now time.Time) (d
 	g.refillLocked(rate, now)
 	missing := cost - g.tokens
 	if full {
-		// Reject the node's own message even if there are enough tokens. RetryAfter is then the time that one packet
-		// takes.
+		// The queue is full, so reject the node's own message even if there are enough tokens. RetryAfter is then the
+		// time needed to send one packet.
 		missing = 1
 	}
 	if missing > 1e-9 && !relay { // tolerate floating-point rounding

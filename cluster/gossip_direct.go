@@ -21,8 +21,8 @@ import (
 // This file implements wiring.DirectGossip, which lets package broadcast send to each member instead of gossiping.
 
 const (
-	// oldMemberGrace is how long broadcasts keep using gossip after a member that lacks direct broadcasts has failed.
-	// If the member returns within that time, a state exchange delivers the messages that it missed.
+	// oldMemberGrace is how long broadcasts keep using gossip after the failure of a member that does not support
+	// direct broadcasts. If the member returns within that time, a state exchange delivers the messages that it missed.
 	oldMemberGrace = 2 * time.Minute
 
 	// A node sends at most maxDirectRate broadcasts per second, which an ordinary receiver can handle. With many
@@ -41,7 +41,7 @@ type directState struct {
 	mu      sync.Mutex
 	peers   *wiring.DirectPeers
 	version uint64 // the view version from which peers was built
-	// built limits the cache's age, because oldMemberGrace can expire without a version change.
+	// built is when peers was built. The cache must expire, because oldMemberGrace can elapse without a version change.
 	built  time.Time
 	budget pace.Bucket
 }
@@ -53,8 +53,8 @@ func transportOf(peer *memberlist.Node) roster.BroadcastTransport {
 	return roster.GossipOnly
 }
 
-// noteTransportLocked updates the broadcast transport in an instance's record. A record that did not arrive through
-// memberlist lacks that information. Node.mu is held.
+// noteTransportLocked records whether an instance supports direct broadcasts. Only memberlist reports this, so a record
+// that arrived by another route lacks it. Node.mu is held.
 func (n *Node) noteTransportLocked(key string, transport roster.BroadcastTransport) {
 	if r := n.table.Get(key); r != nil && r.Broadcasts != transport {
 		updated := *r
