@@ -41,7 +41,8 @@ func (x *interest) advertise() error {
 	return x.node.Advertise(Service, port)
 }
 
-// keepOffer withdraws Service on Close, or once the interest has stayed empty between two consecutive checks.
+// keepOffer runs while Service is advertised. It withdraws Service on Close, or once the node has had no subscriptions
+// between two consecutive checks.
 func (x *interest) keepOffer() {
 	var seen uint64 // the revision at the previous check
 	for over := false; !over; {
@@ -61,7 +62,8 @@ func (x *interest) keepOffer() {
 // withdrawOfferLocked withdraws Service. Future publishers will not discover this node, so the next subscription must
 // contact the rendezvous nodes again. The caller holds x.offering.
 func (x *interest) withdrawOfferLocked() {
-	// This does not block for long, because Known releases the lock when its subscription closes.
+	// This does not block for long: all subscriptions are closing, so any Known call that holds x.introducing is about
+	// to return.
 	x.introducing <- struct{}{}
 	x.introduction = introduction{}
 	x.introducing.release()

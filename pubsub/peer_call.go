@@ -13,12 +13,12 @@ var errMalformed = errors.New("malformed pub/sub message")
 
 // These values of codec.TopicCall.Number are used with the topic directory.
 const (
-	// introducesDeclared marks the TopicIntroduce of a subscriber that finds publishing leaves through the directory.
-	// Earlier releases ignore it.
+	// introducesDeclared marks a TopicIntroduce from a subscriber that uses the topic directory, so the reply can omit
+	// the publishers that the directory reports. Earlier releases ignore it.
 	introducesDeclared = 1
 
-	// fetchesSelectively is a flag in the Number of a TopicFetchChanges. It asks for notifications of only the changes
-	// that match the publisher's declared topics. It is sent only to a node that has declared its patterns.
+	// fetchesSelectively is a flag in the Number of a TopicFetchChanges. With it, a publisher asks to be notified only
+	// of changes that match its topics. It is sent only to subscribers that use the topic directory.
 	fetchesSelectively = 1 << 63
 )
 
@@ -66,7 +66,7 @@ func parseCall(b []byte) (c peerCall, err error) {
 	for rest := c.Runs; len(rest) > 0; {
 		r := new(run)
 		r.TopicRun, rest, err = codec.CutTopicRun(rest)
-		// A gap without a topic counts the dropped messages of all topics.
+		// An empty topic is valid: a report of dropped messages (TopicGap) uses it to mean all topics.
 		if err == nil && r.Topic != "" {
 			err = CheckTopic(r.Topic)
 		}

@@ -21,7 +21,7 @@ type instance struct {
 func (t *Topics) self() instance { return instance{t.node.Name(), t.node.Instance()} }
 
 func (t *Topics) firstCallTime(node string) time.Duration {
-	const roundTrips = 5 // TCP, TLS, SP's header, the call, and one to spare
+	const roundTrips = 5 // TCP, TLS, the SP protocol header, the call, and one to spare
 
 	// Until the round-trip time is known, allow enough time for a TCP handshake of up to 2 s, which measures it.
 	const unknownRoundTrip = 200 * time.Millisecond
@@ -106,8 +106,9 @@ func (ids instancesByName) remove(i instance) {
 	}
 }
 
-// admit returns an error if i may not be added to a table of the given size. Instances in the member list are always
-// admitted. Other instance IDs are unverified, so only a few are admitted per name.
+// admit bounds the tables of publishers and subscribers. It returns an error if i may not be added to a table that has
+// size entries. Instances in the member list are always admitted. Other instance IDs are unverified, so only a few are
+// admitted per name.
 func (t *Topics) admit(size int, ids instancesByName, i instance) error {
 	const maxPerName = 4
 	switch {
