@@ -98,7 +98,8 @@ func (d *delegate) NotifyMsg(msg []byte) { d.n.handleMsg(msg) }
 
 func (d *delegate) GetBroadcasts(overhead, limit int) [][]byte {
 	if !d.n.gate.IsOpen() || d.n.rounds.isDraining() {
-		// Add no messages if the node may have missed a revocation, or if rounds.nextPacket will add them itself.
+		// Send no user messages while this node may have missed a revocation. Also leave them out of a packet that
+		// rounds.nextPacket is building, because nextPacket adds them itself.
 		return nil
 	}
 	return d.n.gossip.next(overhead, limit)

@@ -48,7 +48,8 @@ func (in *inbox) attach(receive func(payload []byte), c *consumer) (detach func(
 		c.state, c.merge = nil, nil
 		in.consumer.CompareAndSwap(c, nil)
 	}
-	n.mu.Lock() // excludes a concurrent stop, so that tearDown finds the consumer
+	// The lock prevents a concurrent shutdown, so either attach fails or tearDown detaches the consumer.
+	n.mu.Lock()
 	defer n.mu.Unlock()
 	if n.stopping() {
 		return nil, n.closedError("attach")
@@ -181,8 +182,8 @@ func (in *inbox) sendState(conn *control.Conn) {
 	in.node.whenOpen(0, func() { conn.Send(wire.FrameState, in.state()) })
 }
 
-// mergeState passes a peer's state to the consumer. All states but the first wait for Node.gate to open. The first is
-// merged immediately, because it only lists the messages that were sent before this instance joined.
+// mergeState passes a peer's state to the consumer. While Node.gate is closed, the merge is deferred. The first state
+// is exempt, because it is used only to learn which messages were sent before this instance joined.
 func (in *inbox) mergeState(state []byte) {
 	state = bytes.Clone(state)
 	if !in.mergeFirst(state) && len(state) > 0 {
@@ -276,7 +277,8 @@ func (n *Node) sendWithFallback(r *roster.Record, msg []byte) error {
 	err := n.sendPacket(r, msg)
 	isLost := err != nil
 	if !r.Leaf && !n.isLeaf() {
-		// The loss of a UDP packet causes no error, so it is inferred from the probes and from the latest dial.
+		// A lost UDP packet causes no error, so assume loss if r does not answer UDP probes or the latest connection to
+		// r was relayed.
 		isLost = n.transport.LosesPackets(r.Key) || n.dialer.Route(r.Name).Kind == underlay.RouteRelayed
 	}
 	if !isLost || !n.limiter.Allow(fmt.Sprint("stand-in ", msg[1], r.Key), fallbackRate) || !n.limiter.Allow("stand-ins", totalFallbackRate) {

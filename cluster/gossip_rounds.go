@@ -102,7 +102,9 @@ func (ro *rounds) pick(count int) (alive, dead []memberlist.Address) {
 // run sends gossip rounds until the transport closes. It outlives the node's context, because the goodbye is gossiped
 // too.
 func (ro *rounds) run() {
-	const lastEmpty = 2 // stop after two empty rounds, because one may run after wake but before the update is queued
+	// Stop only after two empty rounds, because the first may run between the call to wake and the queuing of the
+	// update.
+	const lastEmpty = 2
 	n := ro.node
 	ctx := n.transport.Context()
 	for {
@@ -122,9 +124,9 @@ func (ro *rounds) run() {
 
 // send runs one gossip round, and reports whether there was anything to send.
 //
-// Dead targets get copies of the packets for live ones, because each update can be taken from the queue only a few
-// times. Dead targets could otherwise use up all transmissions just when the survivors need to confirm each other's
-// suspicions.
+// Dead targets get copies of the packets built for live targets, because memberlist's queue hands out each update only
+// a few times. Separate packets for dead targets could use up those transmissions just when the survivors need to
+// confirm each other's suspicions.
 func (ro *rounds) send() (busy bool) {
 	n := ro.node
 	alive, dead := ro.pick(n.timing.fanout())
@@ -152,8 +154,8 @@ func (ro *rounds) write(packet []byte, to memberlist.Address) {
 }
 
 // nextPacket returns a packet with memberlist's updates followed by the consumer's messages, or nil if there are none.
-// The updates are obtained by having memberlist fill a ping. The consumer's messages are added separately, because the
-// largest do not fit in that ping.
+// memberlist does not expose its queue, so the updates are taken from a ping on which memberlist piggybacks them. The
+// consumer's messages are added separately, because the largest do not fit in that ping.
 func (ro *rounds) nextPacket() []byte {
 	n := ro.node
 	ro.draining.Store(true)
