@@ -12,7 +12,6 @@ import (
 	"github.com/parley-mesh/parley/internal/storage/fsutil"
 )
 
-// These constants describe the file in Config.DataDir that stores the latest instance's epoch.
 const (
 	epochFile   = "epoch"
 	epochFormat = "parley-epoch 1\n%d\n"

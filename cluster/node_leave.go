@@ -102,7 +102,7 @@ func (n *Node) surrender(cause error) {
 
 // stop cancels n.ctx. It returns true only to the first caller, which must call tearDown.
 func (n *Node) stop(cause error) bool {
-	n.mu.Lock() // prevents any later publisher.update
+	n.mu.Lock() // ensures that publisher.update changes nothing after stop returns
 	defer n.mu.Unlock()
 	first := !n.stopping()
 	n.gate.Stop() // must precede cancel, or an interrupted revocation check would open the gate
@@ -125,9 +125,9 @@ func (n *Node) tearDown() {
 	close(n.done)
 }
 
-// goodbyeTime returns the timeout for sayGoodbye. A leaf allows at least two round trips for a home's acknowledgment. A
-// single stall can inflate the measured round trip to seconds, so this allowance is capped at half of ctx's remaining
-// time. The other half is needed to hand over data.
+// goodbyeTime returns the timeout for sayGoodbye. A leaf allows two round trips for a home's acknowledgment, but caps
+// that at half of ctx's remaining time. One stall can inflate the measured round trip to seconds, and Leave also needs
+// time to hand over data.
 func (n *Node) goodbyeTime(ctx context.Context) time.Duration {
 	var answerTime time.Duration
 	n.mu.RLock()
@@ -148,8 +148,7 @@ func (n *Node) goodbyeTime(ctx context.Context) time.Duration {
 // spreadIntervals is the time that gossip needs to reach all members, in gossip intervals. It limits the wait for acks.
 const spreadIntervals = 5
 
-// minGoodbyes is how many members are sent the goodbye even after the timeout has expired. They gossip it to the
-// others.
+// minGoodbyes is how many members are still sent the goodbye if Leave is interrupted. They gossip it to the others.
 const minGoodbyes = 64
 
 // sayGoodbye announces that this node is leaving, and returns false if ctx interrupted the announcement. A leaf waits
@@ -188,7 +187,7 @@ func (n *Node) sayGoodbye(ctx context.Context, limit time.Duration) bool {
 	}
 	// memberlist's own leave message makes peers stop probing this node. It is sent last, because peers that lack the
 	// goodbye take it for a crash.
-	_ = n.ml.Leave(time.Nanosecond) // only queues the message; its own wait cannot be interrupted
+	_ = n.ml.Leave(time.Nanosecond) // only queue the message, because ctx could not interrupt a longer wait
 	n.rounds.send()
 	return true
 }
@@ -198,8 +197,8 @@ func (n *Node) liveMembers() []*roster.Record {
 	return slices.DeleteFunc(n.livePeers(), func(r *roster.Record) bool { return r.Leaf })
 }
 
-// notifyLeavingPeers sends the goodbye to members that have just announced their own departure, because they may
-// still be waiting for this node's ack.
+// notifyLeavingPeers sends the goodbye to members that are also leaving, so that they stop waiting for this node to
+// acknowledge their own goodbye.
 func (n *Node) notifyLeavingPeers(msg []byte) {
 	for _, r := range n.collect(n.table.All) {
 		if r.Status == roster.Left && !r.Leaf && r.Key != n.key && time.Since(r.Since) < n.spreadTime() {
@@ -210,8 +209,8 @@ func (n *Node) notifyLeavingPeers(msg []byte) {
 
 func (n *Node) spreadTime() time.Duration { return spreadIntervals * n.settings.gossipInterval() }
 
-// deliverGoodbye retransmits the goodbye until every member has confirmed it and no peer needs this node. It returns
-// false if spreadTime passes or ctx is done first.
+// deliverGoodbye retransmits the goodbye until every member has confirmed it and isNeeded is false. It returns false if
+// spreadTime passes or ctx is done first.
 func (n *Node) deliverGoodbye(ctx context.Context, msg []byte) bool {
 	ctx, cancel := context.WithTimeout(ctx, n.spreadTime())
 	defer cancel()
@@ -237,9 +236,9 @@ func (n *Node) deliverGoodbye(ctx context.Context, msg []byte) bool {
 	}
 }
 
-// takeOwnAlive takes one packet's worth of messages from memberlist's queue, and returns the alive message with this
-// node's latest record if it is among them. Members gossip that message onward, including to new members that this
-// node does not know yet.
+// takeOwnAlive dequeues one packet's worth of memberlist's broadcasts, and returns this node's latest alive message if
+// it is among them. That message is sent with the goodbye, so that members gossip it to new members that this node does
+// not know yet.
 func (n *Node) takeOwnAlive() []byte {
 	for _, m := range n.transport.TakeBroadcasts(n.ml) {
 		if n.isOwnAlive(m) {
@@ -271,7 +270,6 @@ func (n *Node) unconfirmed(receipts *mlnet.Receipts) []*roster.Record {
 	})
 }
 
-// awaitAcks waits up to timeout until each of the members has sent an ack or is no longer alive.
 func (n *Node) awaitAcks(ctx context.Context, receipts *mlnet.Receipts, members []*roster.Record, timeout time.Duration) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
@@ -289,9 +287,9 @@ func (n *Node) awaitAcks(ctx context.Context, receipts *mlnet.Receipts, members 
 	}
 }
 
-// isNeeded reports whether this node should stay even though all members have acknowledged its goodbye. That is the
-// case while best-effort broadcasts are queued, or if it has or recently had leaves. Leaves need time to move to
-// another home, and the members must learn of a leaf that has just left.
+// isNeeded reports whether this node should delay its shutdown even though all members have acknowledged its goodbye.
+// It should while best-effort broadcasts are queued, or if it is or recently was a home. Its leaves need time to move
+// to another home, and members must learn of any leaf that has just left.
 func (n *Node) isNeeded() bool {
 	if n.gossip.queued() > 0 && len(n.liveMembers()) > 0 {
 		return true

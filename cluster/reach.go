@@ -81,8 +81,9 @@ func (s reachState) isLeaf() bool { return s == undialable || s == demoted }
 // results determine which addresses the node announces, and whether it runs as a member or as a leaf. The checks are
 // repeated when the host's address changes (reach_hostchange.go).
 type reachability struct {
-	node   *Node
-	sought chan netip.Addr // buffered; addresses of nodes that tried to join through this leaf
+	node *Node
+	// sought receives the addresses of nodes that tried to join through this node while it is a leaf.
+	sought chan netip.Addr
 
 	isFinishing atomic.Bool // finishFirstCheck's goroutine is running
 
@@ -108,7 +109,8 @@ func newReachability(n *Node) *reachability {
 	return re
 }
 
-// start signs the initial addresses, and starts watching them for changes. See seeds.AdvertiseAddr for guess.
+// start signs the initial addresses, and starts watching them for changes. guess is non-empty if the advertised address
+// was chosen automatically.
 func (re *reachability) start(guess string) {
 	n := re.node
 	n.mu.Lock()
@@ -116,7 +118,6 @@ func (re *reachability) start(guess string) {
 	n.mu.Unlock()
 	switch {
 	case guess != "":
-		// The address was picked from the host's interfaces, so it may change.
 		re.updateOtherFamily()
 		n.spawn(func() { re.watchHost(guess) })
 	case n.settings.advertise.IsName():
@@ -131,7 +132,7 @@ func (re *reachability) start(guess string) {
 // Node.mu is held.
 func (re *reachability) whyLeafLocked() string { return re.reason }
 
-// moveCountLocked returns how many times the address of this node or its router has changed. Node.mu is held.
+// Node.mu is held.
 func (re *reachability) moveCountLocked() int { return re.moves }
 
 func (re *reachability) whyNoLeaf() error {
@@ -144,8 +145,8 @@ func (re *reachability) whyNoLeaf() error {
 	return nil
 }
 
-// needsCheck reports whether a join must start with a dial-back. A node that others have already joined skips it, and
-// relies on the checks in reach_demotion.go.
+// needsCheck reports whether a join must start with a dial-back. A new node skips it if other nodes have already joined
+// through it, and relies on the checks in reach_demotion.go.
 func (re *reachability) needsCheck() bool {
 	re.node.mu.RLock()
 	defer re.node.mu.RUnlock()
@@ -192,9 +193,9 @@ func (re *reachability) checkAtMember(ctx context.Context) error {
 	return re.applyFirstReport(ctx, report)
 }
 
-// finishFirstCheck retries, in the background, a dial-back check that a join left incomplete. It gives up after a
-// permanent refusal, because each attempt to become a leaf disrupts the node's connections. watchInbound still checks
-// the node later.
+// finishFirstCheck retries, in the background, a dial-back check that a join left incomplete. It gives up if the node
+// is permanently refused as a leaf, because each attempt to become one disrupts its connections. watchInbound still
+// checks the node later.
 func (re *reachability) finishFirstCheck() {
 	n := re.node
 	if n.settings.Observer || re.isFinishing.Swap(true) {
@@ -230,7 +231,7 @@ func (re *reachability) accept(report *proberReport) error {
 // Node.mu is held.
 func (re *reachability) acceptLocked(report *proberReport) error {
 	if re.state.isLeaf() || report.Addr.Addr() != re.own.local {
-		return nil // another report or a move has made this one obsolete
+		return nil // obsolete report: the node has since become a leaf or changed its address
 	}
 	if err := re.setMappingLocked(re.mappingOfLocked(report)); err != nil {
 		return err
@@ -244,7 +245,7 @@ func (re *reachability) acceptLocked(report *proberReport) error {
 func (re *reachability) mappingOfLocked(report *proberReport) mapping {
 	m, present := report.mapped, re.own.mapped
 	if !m.ip.IsValid() || m.ip == present.ip || m.scope < present.scope {
-		// The prober found nothing new, or its scope is narrower than that of the current mapping.
+		// The prober found no new public address, or found one that is reachable less widely than the current one.
 		return present
 	}
 	isNew := re.needsCheckLocked() || re.state.isLeaf()
@@ -252,7 +253,8 @@ func (re *reachability) mappingOfLocked(report *proberReport) mapping {
 	return m
 }
 
-// errOverruled aborts a check, or a switch to leaf mode, that a dial-back or a move has made obsolete.
+// errOverruled aborts a check, or a switch to leaf mode, after another dial-back or an address change has made it
+// obsolete.
 var errOverruled = errors.New("the check is out of date")
 
 // becomeLeaf makes this node a leaf, and uses the prober that failed to dial it as the first home. It returns a
