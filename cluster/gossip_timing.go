@@ -87,7 +87,8 @@ func (t *timing) watchLoad(onResume func()) {
 	var recent time.Duration
 	for {
 		period := n.settings.probeInterval()
-		if n.view.gossiping() <= smallCluster { // a small cluster only needs to detect suspends
+		// In a small cluster, this loop only detects suspends, so it can run less often.
+		if n.view.gossiping() <= smallCluster {
 			period = n.settings.heartbeatInterval()
 		}
 		due := n.ticker.After(time.Now(), period)
@@ -125,7 +126,8 @@ func (t *timing) tuneLocked() {
 	fanout := untuned.GossipNodes
 	switch {
 	case t.overloaded.Load():
-		// Leave SuspicionMult unchanged, because each additional confirmation would add gossip to the load.
+		// Extend only the timeout without confirmations. Raising SuspicionMult would require more confirmations, whose
+		// gossip would add to the load.
 		unconfirmed = 2 * unconfirmed
 		fanout = 1
 	case t.node.table.Gossiping() > smallCluster:
@@ -137,8 +139,8 @@ func (t *timing) tuneLocked() {
 			fanout++
 		}
 	case !t.hasProbersLocked(suspicion - 1):
-		// Do not wait for confirmations, because too few members can send them. memberlist cannot tell, because it also
-		// counts departed nodes and observers.
+		// Do not wait for confirmations, because too few live members exist to send them. memberlist would wait,
+		// because its member count includes departed nodes and observers.
 		unconfirmed = 1
 	}
 	t.config.SuspicionMult = suspicion

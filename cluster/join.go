@@ -329,7 +329,8 @@ func (j *joiner) join(ctx context.Context, seeds []seed) (joined int, err error)
 	}
 	n.sharing.setUntried(false)
 	for i, s := range seeds {
-		// Keep retrying the seeds that are down. A seed that comes back with an empty disk knows no member to contact.
+		// Keep retrying the seeds that are down, because a seed that restarts without its data cannot find the cluster
+		// itself.
 		if wasAlone && errs[i] != nil {
 			j.seeds.Keep(s)
 			j.seeds.Failed(s, errs[i])
@@ -352,8 +353,8 @@ func (j *joiner) afterJoin() {
 var errOutrun = errors.New("other seeds responded first")
 
 // staggered runs count attempts concurrently and returns their results. It starts a few, and doubles their number after
-// each short delay. After the first success it starts all the rest, which are then cheap because the member list is
-// known. Attempts are cancelled when the node stops, or once grace has passed since the first success.
+// each short delay. After the first success it starts all the rest, because attempts can then skip known members.
+// Attempts are cancelled when the node stops, or once grace has passed since the first success.
 func (j *joiner) staggered(ctx context.Context, count int, grace time.Duration, try func(context.Context, int) error) []error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -424,7 +425,8 @@ func (j *joiner) tryAddress(ctx context.Context, addr netip.AddrPort, slots chan
 	backoff := await.Backoff{Min: j.node.settings.profile.rejoinMin / 4, Max: j.node.settings.profile.rejoinMax}
 	for retry := 0; ; retry++ {
 		err := join(ctx, addr)
-		if err != nil && j.node.isSelf(addr) { // another seed has since shown that addr is this node's NAT-mapped address
+		// Another attempt may have discovered meanwhile that addr is this node's own NAT-mapped address.
+		if err != nil && j.node.isSelf(addr) {
 			return ErrSelf
 		}
 		if !errors.Is(err, ErrHungUp) || retry == hangUpRetries || !backoff.Sleep(ctx) {
