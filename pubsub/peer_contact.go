@@ -23,7 +23,8 @@ func (t *Topics) self() instance { return instance{t.node.Name(), t.node.Instanc
 func (t *Topics) firstCallTime(node string) time.Duration {
 	const roundTrips = 5 // TCP, TLS, the SP protocol header, the call, and one to spare
 
-	// Until the round-trip time is known, allow enough time for a TCP handshake of up to 2 s, which measures it.
+	// Assume this round-trip time until a TCP handshake has measured it. With the default Config.InterestWait added,
+	// the handshake may take 2 s.
 	const unknownRoundTrip = 200 * time.Millisecond
 	return roundTrips * cmp.Or(t.mail.RoundTrip(node), unknownRoundTrip)
 }

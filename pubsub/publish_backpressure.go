@@ -31,7 +31,7 @@ type waiter struct {
 	queues []*waitQueue
 }
 
-// waitQueue holds the publishers that are blocked because a peer's queue or a group's backlog is full.
+// waitQueue holds the Publish calls that are blocked because a peer's queue or a group's backlog is full.
 type waitQueue struct {
 	waiters []*waiter
 	bytes   int // total size of the waiters' messages
@@ -50,8 +50,8 @@ type plan struct {
 	isUnconfirmed bool // the topic directory has not reported all subscribers of the topic
 }
 
-// awaitPlanLocked waits for missing interest and for queue space, and then stores the plan for a message of size bytes
-// in *to. It releases x.mu while it waits. Returning the plan instead would slow Publish down by 10%.
+// awaitPlanLocked waits for pending subscription fetches and for queue space, and then stores the plan for a message of
+// size bytes in *to. It releases x.mu while it waits. Returning the plan instead would slow Publish down by 10%.
 func (x *publisher) awaitPlanLocked(ctx context.Context, to *plan, h *codec.TopicHead, size int, isAcked bool) error {
 	// A topic with a cached route has already been validated.
 	if x.knownRouteLocked(h.Topic) == nil {
@@ -99,7 +99,7 @@ func (x *publisher) awaitPlanLocked(ctx context.Context, to *plan, h *codec.Topi
 
 		to.route, to.fullPeers, to.fullGroups = x.routeLocked(h.Topic), nil, nil
 		if x.declared.view.IsCutOff && len(to.peers)+len(to.groups)+len(to.downNames) == 0 {
-			// Nodes may have subscribed since the homes last responded, so the empty route may be out of date.
+			// This leaf has no home, so it may have missed new subscribers. Do not trust an empty route.
 			to.isUnconfirmed = true
 		}
 		var pause time.Duration
@@ -123,7 +123,6 @@ func (x *publisher) awaitPlanLocked(ctx context.Context, to *plan, h *codec.Topi
 			switch b := x.groups[g.name].backlogOf(g, h, size); {
 			case b == nil || isAcked: // Acked messages have a separate, unlimited backlog
 			case x.backlogHasSpaceLocked(b, b.waiters.bytesBefore(w, x.cfg.QueueBytes-b.memory.Held())):
-				// The backlog has space for this message and for all earlier waiters.
 			case x.linksAreFullLocked(to.route):
 				// The network is the bottleneck, so apply backpressure to the publisher.
 				w = x.addWaiterLocked(&b.waiters, w, h.Size()+size)
@@ -203,7 +202,6 @@ func (x *publisher) addWaiterLocked(l *waitQueue, w *waiter, size int) *waiter {
 	return w
 }
 
-// leave removes w from all its wait queues. w may be nil.
 func (w *waiter) leave() {
 	if w == nil {
 		return
@@ -221,19 +219,19 @@ func (x *publisher) spaceWaitLocked(p *peer, route *route) time.Duration {
 	roundTrip := x.roundTripToLocked(p)
 	stall := stallTime + 3*roundTrip
 
-	// On a low-bandwidth link one batch can take many seconds, so transferred bytes count as progress. While batches
-	// keep failing, ignore transferred bytes, which then belong to other traffic.
+	// On a low-bandwidth link one batch can take many seconds, so any bytes transferred count as progress. The
+	// exception is while batches to p keep failing, because the bytes then belong to other traffic.
 	if time.Since(p.lastProgress) > stall/2 && time.Since(p.progressRead) >= measureEvery && time.Now().After(p.failingUntil) {
 		p.progressRead = time.Now()
 		p.lastProgress = later(p.lastProgress, x.mail.LastProgressOf(p.name, protocol.TopicPubsub))
 	}
 	remaining := stall - time.Since(p.lastProgress)
 	if remaining > 0 {
-		remaining = min(remaining, stall/4) // wake up in time to read the kernel's statistics
+		remaining = min(remaining, stall/4) // wake up early to check the connection for progress again
 	}
 
-	// Waiting slows down all receivers of the message. That is appropriate if the publisher's link is the bottleneck,
-	// but not if only one subscriber's link is.
+	// Waiting for p also delays the message's other receivers. If one of them is keeping up, the bottleneck is p rather
+	// than this node's link, so wait only until p is Config.MaxLag behind.
 	if x.cfg.MaxLag > 0 && x.anotherKeepsUpLocked(p, route) {
 		remaining = min(remaining, x.cfg.MaxLag+4*roundTrip-p.lag())
 	}

@@ -35,8 +35,8 @@ func (t *Topics) Flush(ctx context.Context) error {
 	return nil
 }
 
-// extendFlushesLocked makes some Flush calls also wait for everything that is queued now. It affects those that wait
-// for the message with the number from.
+// extendFlushesLocked makes each Flush that is waiting for message number from also wait for everything that is queued
+// now.
 func (x *publisher) extendFlushesLocked(from uint64) {
 	for last := range x.flushes {
 		if *last >= from {

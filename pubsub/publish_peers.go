@@ -16,12 +16,12 @@ import (
 )
 
 const (
-	// smallCluster is the cluster size up to which a publisher fetches from every member. It then does not depend on
-	// gossip to learn of a subscription.
+	// smallCluster is the cluster size up to which a publisher fetches subscriptions from every member, instead of
+	// relying on gossip to show which members subscribe.
 	smallCluster = 16
 
-	// reconcileInterval is the longest time between two checks of the member list. Polling is needed because an
-	// unlisted peer expires without any event.
+	// reconcileInterval is the longest time between two checks of the member list. Polling is needed because no event
+	// signals that a peer has failed to appear in that list within gossipTime.
 	reconcileInterval = gossipTime / 2
 
 	// If two checks are more than sleepTime apart, the process or machine is assumed to have been suspended.
@@ -43,7 +43,7 @@ type publisher struct {
 	peerIDs   instancesByName
 	down      map[*peer]struct{}
 	index     pattern.Index[*peer] // peers by subscribed pattern
-	lacking   map[*peer]time.Time  // peers whose interest Publish waits for, and since when
+	lacking   map[*peer]time.Time  // peers whose subscriptions Publish is waiting to fetch, and since when
 	routes    map[string]*route
 	latest    *route // the most recently used entry of routes, or nil
 	groups    map[string]*groupQueue
@@ -52,7 +52,8 @@ type publisher struct {
 	progress  await.Notifier // signaled when a fetch or a queue makes progress
 	stats     Stats
 
-	droppedForDown uint64 // copies for the subscribers in Receipt.Down, which stats.Dropped omits
+	// droppedForDown counts the copies dropped because the subscriber had failed. stats.Dropped omits them.
+	droppedForDown uint64
 
 	flushes       map[*uint64]bool         // for each blocked Flush, the highest number that it waits for
 	ended         *pattern.Index[selector] // patterns of this node's subscriptions that shutdown has closed; nil until closeToSelf runs
@@ -64,7 +65,7 @@ type publisher struct {
 
 	started bool    // rendezvous nodes have been chosen
 	digest  uint64  // hash of the live non-leaf members when the rendezvous nodes were chosen
-	relied  []*peer // the initial rendezvous nodes, which report earlier subscribers; nil after falling back to all members
+	relied  []*peer // rendezvous nodes relied on to report existing subscribers; nil if all members are asked instead
 }
 
 // A peer holds a publisher's state for one node instance that may subscribe.
@@ -255,8 +256,8 @@ func (x *publisher) updatePresenceLocked(p *peer, slept bool) {
 	}
 }
 
-// findPeersLocked adds the subscribing members and the rendezvous nodes as peers. The keys of live are the other live
-// members.
+// findPeersLocked adds the subscribing members and the rendezvous nodes as peers. live is keyed by the names of the
+// other live members.
 func (x *publisher) findPeersLocked(live map[string]bool, departures bool) {
 	var digest uint64
 	hasLeaves := x.declared.view.HasHomes
@@ -267,7 +268,7 @@ func (x *publisher) findPeersLocked(live map[string]bool, departures bool) {
 			digest += hashOf(name)
 		}
 	}
-	if len(live) < smallCluster && !hasLeaves { // leaves without subscriptions must not be contacted
+	if len(live) < smallCluster && !hasLeaves { // ask every member, unless that would contact leaves that have no subscriptions
 		x.addPeersLocked(unicast.ServiceRep)
 		return
 	}
@@ -282,7 +283,8 @@ func (x *publisher) findPeersLocked(live map[string]bool, departures bool) {
 			steady = append(steady, p)
 		}
 	}
-	// Only the initial rendezvous nodes must report their subscribers. Later subscribers find this node themselves.
+	// Rely on the rendezvous nodes only for the subscribers that exist when this node first publishes. Later
+	// subscribers discover this node and notify it directly.
 	if !x.started {
 		x.started = true
 		x.relyOnLocked(steady)
@@ -346,7 +348,7 @@ func (x *publisher) giveUpLocked(p *peer) {
 		why = ErrClosed
 	}
 	if x.givenUp != nil && p.maySubscribe() && x.hasFailed(p) {
-		// This node is shutting down, so it cannot report the drops when the peer returns.
+		// Count the drops for Drain's error, because this node will be gone before it can report them to the peer.
 		x.noteGivenUpLocked(p.name, p.countMessages(x.number))
 	}
 	x.dropHeldLocked(p)
