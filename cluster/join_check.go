@@ -34,8 +34,8 @@ func (j *joiner) joinAtMember(ctx context.Context, addr netip.AddrPort, dialsBac
 func (j *joiner) joinChecked(ctx context.Context, seed netip.AddrPort, dialsBack bool) error {
 	n := j.node
 	report, err := n.reachability.examine(ctx, seed)
-	// Join without the check, because an earlier release closes the connection on it. If dialsBack is set, the seed is
-	// merely overloaded.
+	// A seed that runs an earlier release closes the connection when asked for a dial-back, so join without the check.
+	// If dialsBack is set, the seed supports the check and is merely overloaded.
 	if errors.Is(err, ErrHungUp) && !dialsBack {
 		return j.joinUnchecked(ctx, seed)
 	}
@@ -108,8 +108,8 @@ func (j *joiner) joinUnchecked(ctx context.Context, seed netip.AddrPort) error {
 		err = n.reachability.checkAtMember(ctx)
 	}
 	if !permanent(err) {
-		// Complete the check in the background. Now that the node has peers, other seeds admit it without a check, and
-		// their success cancels ctx.
+		// Complete the check in the background, because it may have been interrupted. Once this node has peers, the
+		// attempts at other seeds skip the check, and their success cancels ctx.
 		n.reachability.finishFirstCheck()
 	}
 	return err
