@@ -11,9 +11,9 @@ import (
 	"github.com/parley-mesh/parley/internal/limit/budget"
 )
 
-// Until its first fetch from a peer, a publisher cannot tell which messages the peer wants. Publish waits only
-// briefly for the fetch. After that, the publisher holds all messages for the peer, and filters them when the
-// interest arrives.
+// Until it has fetched a peer's subscriptions, a publisher cannot tell which messages the peer wants. Publish waits
+// only briefly for the fetch. After that, the publisher buffers (holds) all messages for the peer, and filters them
+// when the fetch completes.
 
 const (
 	// holdTime is how long messages are buffered for a peer that is listed as alive but does not respond. There is no
@@ -34,7 +34,7 @@ type heldMessages struct {
 	missed map[string]*missedMessages
 }
 
-// A heldMessage is shared by all peers that it is held for.
+// A heldMessage is a buffered message. All peers' buffers share one copy.
 type heldMessage struct {
 	number uint64
 	head   codec.TopicHead
@@ -43,8 +43,8 @@ type heldMessage struct {
 	route  *route       // the route when the message was published
 	groups []string     // groups that have received the message or counted it as missed
 
-	// isCounted is set if Stats.Dropped counts, or would count, a drop of the message for a known subscriber. A drop
-	// for subscribers that the topic directory has yet to report is then not counted again.
+	// isCounted prevents Stats.Dropped from counting the message twice. It is set if the message has a known
+	// subscriber, for which any drop is counted. Dropping the message from declaredTopics.held then adds nothing.
 	isCounted bool
 }
 
@@ -68,8 +68,8 @@ func (h *heldMessages) isExpired() bool {
 	return len(h.messages) > 0 && time.Since(h.since) >= holdTime
 }
 
-// add holds m and returns true, or counts m as missed and returns false. Missed messages are reported after the held
-// ones, so to preserve the order, nothing more is held after the first miss.
+// add buffers m and returns true, or counts m as missed and returns false. After the first miss it buffers nothing
+// more, because the subscriber receives the missed count after the buffered messages, and the order must be preserved.
 func (h *heldMessages) add(m *heldMessage) bool {
 	if h.missed != nil || !h.memory.Take(m.cost()) {
 		h.miss(m.head.Topic, m.groups)
@@ -142,7 +142,7 @@ func (x *publisher) dropUnconfirmedLocked() {
 
 func (p *peer) maySubscribe() bool { return p.offers || p.reported || len(p.selectors) > 0 }
 
-// holdLocked holds a message for the peers in x.lacking whose patterns are unknown, and for any subscribers that the
+// holdLocked buffers a message for the peers in x.lacking whose patterns are unknown, and for any subscribers that the
 // topic directory has not reported yet.
 func (x *publisher) holdLocked(to *plan, h *codec.TopicHead, body []byte, kept *keptMessage) {
 	m := &heldMessage{number: x.nextNumberLocked(), head: *h, kept: kept, route: to.route, groups: to.groupNames}
@@ -156,7 +156,7 @@ func (x *publisher) holdLocked(to *plan, h *codec.TopicHead, body []byte, kept *
 		}
 	}
 	for p := range x.lacking {
-		// Buffer only for peers whose interest is unknown or possibly stale. The others use their last known interest.
+		// Peers whose cached subscriptions are still usable need no buffering.
 		if (p.have == 0 && !p.noTopics || p.maybeStale) && !m.wasRoutedTo(p) {
 			x.inheritHeldLocked(p)
 			copyBodyFor(&p.held)
@@ -234,7 +234,7 @@ func (x *publisher) releaseHeldLocked(p *peer) {
 	}
 	x.queueGapsLocked(p)
 	x.updateGroupsLocked() // queues the drop reports for groups
-	if len(messages) > 0 { // the released messages have new numbers, which a waiting Flush would not cover
+	if len(messages) > 0 { // requeuing gave the messages higher numbers than a blocked Flush waits for
 		x.extendFlushesLocked(messages[0].number)
 	}
 }
@@ -245,7 +245,7 @@ func (x *publisher) releaseToNodeLocked(p *peer, m *heldMessage) {
 		p.noteGap(m.head.Topic, 1)
 		x.stats.Dropped++
 	case m.kept != nil && len(m.kept.body) > 0 && !p.extended:
-		// Skip a retained message for an older peer, which would deliver the later replay as a duplicate.
+		// The retained message will be replayed to this peer anyway, and older releases would deliver both copies.
 	default:
 		_, _ = x.queueLocked(p, &m.head, m.body, m.kept, false) // a failure is recorded as a drop
 	}
@@ -280,7 +280,7 @@ func (x *publisher) reportMissedLocked(p *peer, topic string, m *missedMessages)
 		q := x.groupQueueLocked(g.name)
 		q.unreported += count
 		q.unreportedTopic = topic
-		// Tell the group only once, even if another member holds the same count.
+		// Mark these drops as reported in every buffer, so that the group is not told again through another member.
 		for _, other := range x.peers {
 			other.held.noteReported(topic, g.name, count)
 		}

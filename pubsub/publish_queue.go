@@ -28,7 +28,7 @@ type sendQueue struct {
 	// These fields implement backpressure; see publish_backpressure.go.
 	blocked       waitQueue
 	lastProgress  time.Time // when data last made progress, or the queue became non-empty
-	failingUntil  time.Time // set after several consecutive attempts have failed
+	failingUntil  time.Time // until this time, batches count as failing repeatedly
 	progressRead  time.Time
 	roundTrip     time.Duration
 	roundTripRead time.Time
@@ -134,8 +134,7 @@ func (q *sendQueue) addBody(b *batch, body []byte) {
 	q.extend(b, codec.AppendTopicBody(b.buf, body))
 }
 
-// extend replaces the buffer of an unsent batch with buf, a longer slice of the same array, and accounts for the
-// growth.
+// extend replaces the buffer of an unsent batch with buf, a longer slice of the same array, and updates unsentBytes.
 func (q *sendQueue) extend(b *batch, buf []byte) {
 	q.unsentBytes += len(buf) - len(b.buf)
 	b.buf = buf
@@ -244,7 +243,8 @@ func (q *sendQueue) noteGap(topic string, count int) {
 	q.gaps[topic] += min(count, codec.MaxTopicCount-q.gaps[topic])
 }
 
-// queueGapsLocked queues the counts of the messages dropped for p. It then resends any of them that are retained.
+// queueGapsLocked queues reports of how many messages were dropped for p. It then resends the dropped messages that are
+// still retained.
 func (x *publisher) queueGapsLocked(p *peer) {
 	if p.gaps == nil || p.have == 0 { // before the first fetch, the peer's formats and size limit are unknown
 		return
@@ -253,8 +253,8 @@ func (x *publisher) queueGapsLocked(p *peer) {
 	p.gaps = nil
 	for topic, count := range gaps {
 		if count == 0 || topic != "" && !x.mayReceive(p, "", topic) {
-			// Send no gap if the policy denies the peer this topic, or for a zero count, which only schedules the
-			// replay of a retained message.
+			// Do not report drops on a topic that the policy denies to the peer. A zero count is not a drop: it only
+			// triggers the replay of a retained message below.
 			continue
 		}
 		h := codec.TopicHead{Kind: codec.TopicGap, Topic: topic}
