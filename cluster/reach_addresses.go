@@ -24,11 +24,12 @@ type addresses struct {
 // address.
 type mapping struct {
 	ip    netip.Addr // zero if there is no mapping
-	scope scope      // scope of the probers that can verify the mapping
+	scope scope      // network distance of the probers that can verify the mapping
 	sole  string     // the only prober that has confirmed the mapping; "" once a second has
 
-	// main makes the mapping the record's first address, the only one that earlier releases dial. An established member
-	// sets main only if its previous mapping was main, because such peers may already be dialing its local address.
+	// main puts the mapping first in the record, because earlier releases dial only the first address. An established
+	// member sets main only if its previous mapping had it, because those releases may already be dialing its local
+	// address.
 	main bool
 }
 
@@ -38,7 +39,6 @@ func (re *reachability) addresses() addresses {
 	return re.own
 }
 
-// localAddr is like Node.address, but ignores any mapping.
 func (re *reachability) localAddr() netip.AddrPort { return re.withPort(re.addresses().local) }
 
 func (re *reachability) withPort(ip netip.Addr) netip.AddrPort {
@@ -75,7 +75,7 @@ func (re *reachability) signLocked(own addresses, leaf bool) error {
 	return err
 }
 
-// setMappingLocked adds, changes or removes the mapped address of a member. Node.mu is held.
+// Node.mu is held.
 func (re *reachability) setMappingLocked(m mapping) error {
 	n := re.node
 	own := re.own
@@ -104,7 +104,6 @@ func (re *reachability) setMappingLocked(m mapping) error {
 func (re *reachability) dropMapping(ip netip.Addr) error {
 	return re.node.publisher.update("withdraw the mapped address", func() error {
 		if re.own.mapped.ip != ip {
-			// A move or another prober has replaced the mapping during the check.
 			return nil
 		}
 		re.proven = scopeHost
@@ -177,8 +176,8 @@ func (re *reachability) searchMapping(ctx context.Context, addr netip.AddrPort, 
 	}
 	timeout := quickDialBack
 	if re.whyNoLeaf() == nil && re.needsCheck() {
-		// A join or a move is waiting, so use a short timeout. A false negative only makes the node a leaf, which
-		// checks again soon.
+		// Use a short timeout, because this check delays a join or an address change. If it fails wrongly, the node
+		// only becomes a leaf, and checks again soon.
 		timeout = shortDialBack
 	}
 	v, err := re.checkDialBack(ctx, addr, re.withPort(seen), timeout)
@@ -251,7 +250,8 @@ func (re *reachability) corroborate(ctx context.Context, m mapping) mapping {
 	return result
 }
 
-// reviewMapping seeks confirmation for a mapping that was signed without it, for example during a join.
+// reviewMapping asks more probers to verify an announced mapping that only one has confirmed, and withdraws the mapping
+// if they contradict it.
 func (re *reachability) reviewMapping(m mapping) error {
 	n := re.node
 	reviewed := re.corroborate(n.ctx, m)

@@ -15,8 +15,8 @@ import (
 // it would stay listed as alive while receiving nothing. This file detects that with dial-backs. They are triggered by
 // a lack of inbound streams (watchInbound), or by distant members that have not reached the node (watchOutside).
 
-// A member that has received no inbound stream for a while requests a dial-back. UDP packets prove nothing, because
-// firewalls admit those that look like replies. These durations are in state exchange intervals.
+// A member requests a dial-back if it has received no inbound stream for a while. Inbound UDP packets do not count,
+// because firewalls admit those that look like replies. These constants are multiples of memberlist's PushPullInterval.
 const (
 	quietExchanges = 10 // time without an inbound stream before the request
 	// confirmExchanges is the delay before a failed dial-back is rechecked, so that a transient fault does not demote
@@ -28,9 +28,9 @@ const (
 const demotionChecks = 3
 
 const (
-	proberPoll     = time.Second      // member list polling interval, per smallCluster members
+	proberPoll     = time.Second      // interval of polls for new probers; multiplied by 1 + members/smallCluster
 	mappingRecheck = 30 * time.Second // interval between checks of a mapped address
-	outsideRecheck = 2 * time.Minute  // interval between checks of a member that gets inbound streams from its neighbors
+	outsideRecheck = 2 * time.Minute  // interval between distant checks if the cluster also has nearer members
 )
 
 var errLeavesDepend = errors.New("the node remains a full member, because leaves depend on it and no second member has tried to dial it")
@@ -47,7 +47,6 @@ func (re *reachability) watchInbound() {
 			return
 		}
 		if n.transport.Admitted.Load() != before || n.isLeaf() || !re.missesDialBack() {
-			// A stream has arrived, the node is a leaf, or the cluster is simply idle.
 			backoff.Reset()
 			continue
 		}
@@ -75,7 +74,6 @@ func (re *reachability) checkInbound(admitted uint64) error {
 	n := re.node
 	failed, err := re.askProbers(re.probers())
 	if failed == nil || n.transport.Admitted.Load() != admitted {
-		// The result is inconclusive, or a stream arrived during the checks.
 		return err
 	}
 	return re.demote(failed)
@@ -96,7 +94,7 @@ func (re *reachability) watchOutside() {
 		state, proven, mapped := re.state, re.proven, re.own.mapped
 		n.mu.RUnlock()
 		if state.isLeaf() {
-			// awaitDialable checks a leaf instead.
+			// Leaves are checked by awaitDialable.
 			asked = nil
 			continue
 		}
@@ -124,7 +122,7 @@ func (re *reachability) watchOutside() {
 		case mayRetry && isUnverified,
 			far[0].scope == mapped.scope && time.Since(checked) > mappingRecheck,
 			hasNearer && time.Since(checked) > outsideRecheck:
-			// No member in this scope has dialed this node yet, or a routine check is due.
+			// No member this distant has dialed this node yet, or a periodic check is due.
 			err = re.checkOutside(far, hasNearer)
 			checked = time.Now()
 		default:
@@ -147,8 +145,9 @@ func probersChanged(before, now []prober) bool {
 	return len(before) == 1 && (len(now) > 1 || before[0].Key != now[0].Key)
 }
 
-// awaitPoll waits until watchOutside should run again, and returns false if the node stops. It returns as soon as the
-// first other member appears, because that member cannot reach this node until it has announced its mapped address.
+// awaitPoll waits until watchOutside should run again, and returns false if the node stops. If this node is alone,
+// awaitPoll returns as soon as another member appears, because that member may be unable to reach this node until
+// watchOutside has announced a mapped address.
 //
 // If changed is not nil, awaitPoll first waits until it is closed or the next routine check is due.
 func (re *reachability) awaitPoll(changed <-chan struct{}, checked time.Time) bool {
@@ -180,8 +179,8 @@ func (re *reachability) awaitPoll(changed <-chan struct{}, checked time.Time) bo
 	}
 }
 
-// checkOutside demotes this member to a leaf if the distant probers have no route to it. It does not do so in a single
-// flat network, where a transient link fault is more likely. watchInbound handles that case.
+// checkOutside demotes this member to a leaf if the distant probers have no route to it. If all members share one
+// network without NAT, a failure is more likely a transient link fault, so the decision is left to watchInbound.
 func (re *reachability) checkOutside(far []prober, hasNearer bool) error {
 	failed, err := re.askProbers(far)
 	if failed == nil || !failed.noDetour || !hasNearer && failed.SeenAs == failed.Addr.Addr() {
@@ -219,7 +218,6 @@ func (re *reachability) askProbers(probers []prober) (*failure, error) {
 		failures++
 	}
 	if failures < demotionChecks || len(byName) < min(2, len(probers)) {
-		// Too few probers could be asked.
 		return nil, nil
 	}
 	f := &failure{proberReport: last, probers: len(byName)}
@@ -242,8 +240,9 @@ func (re *reachability) askProbers(probers []prober) (*failure, error) {
 	return f, nil
 }
 
-// isOutweighed reports whether to disregard a failed dial-back. That is the case if only one prober failed, and a leaf
-// that is at least as distant has connected to this node.
+// isOutweighed reports whether to disregard a failed dial-back because other evidence shows that this node is
+// reachable. Only one prober may have failed, and a leaf must have connected to this node from at least as far away, or
+// through address translation.
 func (re *reachability) isOutweighed(f *failure) bool {
 	local := f.Addr.Addr()
 	return f.probers < 2 && re.node.homeServer.anyComesFrom(func(source, own netip.Addr) bool {
