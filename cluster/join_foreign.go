@@ -84,8 +84,8 @@ func (j *joiner) conflictsLocked(m wire.ViewMember) bool {
 	if !own.Alive() || own.Instance == m.ID {
 		return false
 	}
-	// If m has the live instance's address or a vacated one, m is a previous instance whose crash has not been
-	// detected.
+	// m is no conflict if it has the live instance's address, or one that a restarted member gave up. It is then a
+	// previous instance whose crash has not been detected.
 	_, isVacated := j.absent.vacated[m.Addr]
 	return own.Addr != m.Addr && !isVacated
 }
@@ -124,8 +124,8 @@ func (j *joiner) hasJoinedSeed() bool {
 	return slices.ContainsFunc(j.seeds.Explicit(), func(e seeds.Entry) bool { return e.HasAnswered() })
 }
 
-// isJoining reports whether a join through a seed may be in progress. Answers to queries include this fact, so that the
-// node's former cluster does not mistake it for a node that runs alone.
+// isJoining reports whether a join through a seed may be in progress. Answers to queries count this as having joined,
+// so that the node's former cluster does not assume that the node is alone and rejoin it.
 func (j *joiner) isJoining() bool {
 	begun := j.firstJoin.Load()
 	return begun != nil && time.Since(*begun) < j.node.settings.profile.joinGrace || j.seedJoins.Load() > 0 && !j.node.view.isAlone()

@@ -92,8 +92,8 @@ func (n *Node) introduce(ctx context.Context) {
 			if len(pending()) == 0 || !backoff.Sleep(ctx) {
 				return
 			}
-			// Delay retransmissions while other nodes keep joining. The lists cannot agree yet, and the traffic would
-			// slow a mass start.
+			// Delay retransmissions while other nodes keep joining. An ack counts only if the peer's member list
+			// matches this node's, which is unlikely until the joins stop, and the traffic would slow a mass start.
 			isGrowing, size = n.view.gossiping() > size, n.view.gossiping()
 		}
 	}
