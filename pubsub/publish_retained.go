@@ -27,7 +27,7 @@ type keptMessages struct {
 type keptMessage struct {
 	head     codec.TopicHead // includes the stamp
 	body     []byte
-	missedBy map[*peer]bool // peers that missed the message; it is resent after their drop counts
+	missedBy map[*peer]bool // peers that missed the message; it is resent once they have been told of the drop
 }
 
 func (k *keptMessages) find(topic string) int {
@@ -43,8 +43,8 @@ func (k *keptMessages) remove(i int) {
 	k.all = slices.Delete(k.all, i, i+1)
 }
 
-// replace retains a message instead of the previous one for its topic, if the quotas allow it. isNew is true unless one
-// non-empty body replaces another.
+// replace stores the retained message for a topic, replacing any previous one, if the quotas allow it. isNew is false
+// only if both the old and the new body are non-empty.
 func (k *keptMessages) replace(h codec.TopicHead, body []byte) (m *keptMessage, isNew bool, err error) {
 	i := k.find(h.Topic)
 	var old []byte
@@ -93,8 +93,8 @@ func (m *keptMessage) scheduleReplay(p *peer) {
 	p.noteGap(m.head.Topic, 0) // a zero count makes queueGapsLocked send the replay
 }
 
-// headFor adapts h for the copy of m that is sent to p. The copy goes only to subscriptions that this node has already
-// fetched, because newer ones receive a replay.
+// headFor adapts h for the copy of m that is sent to p. It restricts the copy to the subscriptions that this node has
+// already fetched. Newer subscriptions receive m when they are fetched, and would otherwise get it twice.
 func (m *keptMessage) headFor(p *peer, h codec.TopicHead) *codec.TopicHead {
 	h.Through = p.have
 	h.Stamp = 0
@@ -113,8 +113,8 @@ func (x *publisher) keepLocked(h codec.TopicHead, body []byte, route *route) (*k
 		m.scheduleReplay(p)
 	}
 	if !isNew {
-		// The peers received a stamp when this node started retaining the topic, and have discarded their older
-		// messages.
+		// No stamp needs to be sent. The peers received one when this node started retaining the topic, and discarded
+		// their older messages.
 		return m, nil
 	}
 	for _, p := range x.peers {
@@ -132,8 +132,8 @@ func (x *publisher) keepLocked(h codec.TopicHead, body []byte, route *route) (*k
 	return m, nil
 }
 
-// getsAllStamps reports whether p receives the timestamps of retained topics that it does not subscribe to. A leaf that
-// has declared its patterns does not, because with one retained topic per leaf the traffic would be quadratic.
+// getsAllStamps reports whether p receives the timestamps of retained topics that it does not subscribe to. Leaves that
+// use the topic directory do not, because the traffic would be quadratic if every leaf retained a topic.
 func (x *publisher) getsAllStamps(p *peer) bool {
 	return !p.isDeclared || !x.deps.leaves.IsLeaf(p.name)
 }
@@ -170,8 +170,8 @@ func (x *publisher) replayKeptLocked(p *peer, had uint64) {
 	}
 }
 
-// replayMissedLocked sends p the retained messages that it has missed. They may exceed its queue limit by at most
-// MaxKeptBytes.
+// replayMissedLocked sends p the retained messages that it has missed. It ignores the queue limit, which it can
+// therefore exceed by up to MaxKeptBytes.
 func (x *publisher) replayMissedLocked(p *peer) {
 	for _, m := range x.kept.all {
 		if !m.missedBy[p] {
@@ -180,7 +180,6 @@ func (x *publisher) replayMissedLocked(p *peer) {
 		delete(m.missedBy, p)
 		switch {
 		case !x.mayReceive(p, "", m.head.Topic):
-			// The policy denies the peer this topic, so skip the replay.
 		case len(m.body) == 0 || !p.subscribesTo(m.head.Topic, 0):
 			x.appendStampLocked(p, m, 0)
 		case checkSize(m.body, p.maxCall) == nil:
@@ -200,8 +199,8 @@ func (x *publisher) queueStampLocked(p *peer, m *keptMessage, after uint64) {
 	}
 }
 
-// appendStampLocked sends p the timestamp of m without a body. Matching subscriptions newer than the given revision
-// treat this as a tombstone. If p has such a subscription, m must therefore be a tombstone.
+// appendStampLocked sends p the timestamp of m without a body. Matching subscriptions that p added after the given
+// revision read the empty body as a tombstone. If there are any, call it only for a tombstone.
 func (x *publisher) appendStampLocked(p *peer, m *keptMessage, after uint64) {
 	// Older releases cannot decode stamps. A peer that has not been fetched yet receives them after the fetch.
 	if p.extended && p.have != 0 {

@@ -9,7 +9,7 @@ const maxRoutes = 4096 // cached topics
 
 type route struct {
 	topic             string
-	version           uint64 // version of the topic's declaration to the topic directory
+	version           uint64 // the value of declaredTopics.version that registered this topic with the directory
 	peers, down       []*peer
 	groups            []*groupRoute
 	downNames, denied []string
@@ -18,7 +18,8 @@ type route struct {
 	ended             []string // local receivers closed by shutdown: group names, or "" for subscriptions outside groups
 }
 
-// routesChangedLocked invalidates the cached routes after the membership, an interest or the policy has changed.
+// routesChangedLocked invalidates the cached routes after the membership, a peer's subscriptions or the policy has
+// changed.
 func (x *publisher) routesChangedLocked() {
 	if x.relied != nil {
 		x.relyOnLocked(x.relied)
@@ -89,8 +90,8 @@ func (x *publisher) newRouteLocked(topic string) *route {
 	groups := make(map[string]*groupRoute)
 	for p := range x.candidatesLocked(topic) {
 		if p.presence == down && p.hasUnknownPatterns() {
-			// The peer's subscriptions are unknown, so count the message as missed. It is matched when the peer
-			// returns.
+			// The failed peer's patterns are unknown, so count the message as missed. The topic is checked against its
+			// patterns when it returns.
 			r.down = append(r.down, p)
 			r.downNames = append(r.downNames, p.name)
 		}

@@ -56,7 +56,6 @@ func (s *sender) run() {
 			failures = 0
 		}
 		if err == nil {
-			// The peer is no longer listed as alive. That does not count as a pipeline failure.
 			continue
 		}
 		failures++
@@ -126,7 +125,6 @@ func (s *sender) usePipeline() (answered bool, err error) {
 		case !isAlive:
 			return answered, nil
 		case b.body == nil:
-			// The queue is empty, the window is full, or the last batch is waiting for more messages.
 			s.idle(delay)
 		default:
 			if err := s.send(b); err != nil {
@@ -173,7 +171,7 @@ func (s *sender) nextLocked() (_ outgoing, delay time.Duration, isAlive bool) {
 	}
 	hasRoom := s.inFlight == 0 || !oneAtATime && s.pipe.HasRoom()
 	if hasRoom && s.inFlight == len(p.batches) {
-		// All batches are in flight, so there is no later message to carry the drop counts.
+		// Queue any drop counts now, because no unsent message is left to carry them.
 		s.queueGapsLocked(p)
 	}
 	if !hasRoom || s.inFlight == len(p.batches) {
@@ -194,7 +192,7 @@ func (s *sender) isNearbyLocked() bool {
 	if roundTrip > 0 && roundTrip < 250*time.Microsecond {
 		s.wasNearby = true
 	}
-	// Once nearby, a peer stays so up to a higher threshold, because load adds scheduling delays to the round trip.
+	// Once the link has proved fast, tolerate a much higher round-trip time, because load adds scheduling delays to it.
 	return s.wasNearby && roundTrip < 10*time.Millisecond
 }
 
