@@ -77,7 +77,8 @@ func (j *joiner) rejoin() {
 		}
 		n.expire()
 		round := j.retry(n.ctx)
-		// A large cluster keeps its backoff, because each round is expensive and departures signal rejoinNow anyway.
+		// Do not reset the backoff in a large cluster, where rounds are expensive. A departure still resets it through
+		// rejoinNow.
 		if !round.Busy && n.view.gossiping() <= smallCluster {
 			backoff.Reset()
 		}
@@ -123,7 +124,8 @@ func (j *joiner) retry(ctx context.Context) redial.Round {
 	return round
 }
 
-// needsSeed reports whether the node must dial its seeds itself: it is alone, or none of its new seeds has answered.
+// needsSeed reports whether the node must dial its seeds urgently: it is alone, or none of its newly added seeds has
+// answered.
 func (j *joiner) needsSeed(c census) bool { return c.peers == 0 || j.seeds.Waiting() }
 
 func (j *joiner) retryBudget(c census) redial.Cluster {
@@ -138,7 +140,6 @@ func (j *joiner) retryBudget(c census) redial.Cluster {
 	return budget
 }
 
-// idleTime returns how long rejoin can sleep if the member list does not change.
 func (j *joiner) idleTime(round redial.Round) time.Duration {
 	n := j.node
 	rest := j.seeds.UntilDue(j.seedSchedule(false))
@@ -185,7 +186,8 @@ func (j *joiner) dialTargets(ctx context.Context, targets []redial.Target) {
 			continue // an interrupted attempt is not the target's fault
 		}
 		outcome := outcomeOf(err)
-		// Keep retrying a configured seed, which an operator may be fixing.
+		// Give up on an address that belongs to another CA, unless it is a configured seed, which an operator may be
+		// fixing.
 		if isOtherCA(err, t) && !slices.Contains(j.seedAddresses(), t.Addr) {
 			outcome = redial.Foreign
 		}
@@ -222,7 +224,7 @@ func outcomeOf(err error) redial.Outcome {
 }
 
 // isOtherCA reports whether a join failed because the peer's certificate is not from a CA or issuer that this node
-// trusts. An outdated charter on just one side cannot be the cause, because the nodes have already exchanged charters.
+// trusts. The nodes have already exchanged charters, so one outdated charter cannot be the cause.
 //
 // Two nodes of the same CA get the same error if both charters are outdated, for example after a restore. That clears
 // up when a third node updates the peer. To keep retrying until then, isOtherCA returns false if the peer has the
@@ -426,7 +428,8 @@ func pick(addrs []netip.AddrPort, most int) []netip.AddrPort {
 }
 
 // seedSchedule returns how often seeds are resolved. A seed that has just failed may return at another address, so it
-// is resolved sooner. In a large cluster, only some nodes do that, because a lookup may call a cloud API.
+// is resolved sooner. In a large cluster, only a random few nodes resolve it early, because a lookup may call a cloud
+// API.
 func (j *joiner) seedSchedule(needsSeed bool) seeds.Schedule {
 	s := seeds.Schedule{Always: needsSeed, Routine: j.node.settings.profile.recheck}
 	if rand.IntN(max(1, j.node.view.living())) < smallCluster {

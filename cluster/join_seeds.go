@@ -74,7 +74,8 @@ func (c *Config) parseSeeds(texts []string) (parsed []seed, err error) {
 	return parsed, nil
 }
 
-// resolveSeed returns the addresses of s, excluding this node's own and any that could not connect back to it.
+// resolveSeed returns the addresses of s. It omits this node's own address, and seeds that could not connect back to
+// this node.
 func (j *joiner) resolveSeed(ctx context.Context, s seed) ([]netip.AddrPort, error) {
 	n := j.node
 	if s.Source.Kind == discover.MDNS && !n.settings.Observer && !n.isLeaf() {
