@@ -48,7 +48,8 @@ func (x *subscriber) shareLocked(r *run, subs []*Subscription) {
 	r.memory = x.memory
 	r.holders.Store(int32(len(subs)))
 	for !x.memory.Take(r.cost()) {
-		// Every queue is empty, so running handlers hold the memory. Exceed the budget.
+		// Drop queued messages to free memory. If all queues are empty, running handlers are using the memory, so
+		// exceed the budget.
 		if !x.shrinkFullestLocked() {
 			x.memory.Force(r.cost())
 			break

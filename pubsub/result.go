@@ -20,8 +20,8 @@ const (
 	resultWait     = 5 * time.Second // limit on a long poll for results, in case its caller is gone
 	resultTime     = time.Minute     // minimum time for which an uncollected result is kept
 
-	// maxCollectable is how many results are kept for publishers of older releases. Each publisher may use a sixteenth
-	// of that.
+	// maxCollectable limits the stored results for publishers of older releases, which request each result separately.
+	// One publisher may use a sixteenth of the limit.
 	maxCollectable = 1 << 16
 )
 
@@ -55,7 +55,6 @@ func (x *subscriber) newResultLocked(from instance, f *feed, op codec.TopicOp, a
 		r.queue = &f.results
 		r.queue.expect()
 	} else {
-		// An older release requests each result in a separate call.
 		r.done = make(chan struct{})
 		x.keepCollectableLocked(ackID{from, ack}, r)
 	}
@@ -136,7 +135,7 @@ type resultQueue struct {
 	active  time.Time // when the publisher last sent an Acked message or got a reply
 	changed await.Notifier
 
-	// A publisher that expects more results polls again as soon as it receives a reply.
+	// These fields measure how soon the publisher polls again after a reply, which sets the timeout in awaitTaken.
 	replied    time.Time     // time of the last reply if another poll is expected, otherwise zero
 	turnaround time.Duration // delay between the last such reply and the next poll
 }
@@ -199,7 +198,8 @@ func (x *subscriber) serveResults(ctx context.Context, from instance, confirmed 
 
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	// Ignore a higher number, which refers to an earlier queue that this node has evicted.
+	// Discard the results that the publisher has confirmed. A number above q.sent refers to an earlier, evicted queue,
+	// and is ignored.
 	if confirmed <= q.sent {
 		q.forgetBelowLocked(confirmed)
 	}
@@ -234,7 +234,6 @@ func (q *resultQueue) replyLocked(limit int) []byte {
 	space := limit - binary.MaxVarintLen64
 	for _, r := range q.ready[:min(len(q.ready), codec.MaxTopicResults)] {
 		if r.Size() > space && len(all.Results) > 0 {
-			// The next poll gets the rest.
 			break
 		}
 		if r.Size() > space {
