@@ -172,7 +172,7 @@ func anyIsMember(records []*roster.Record) bool {
 // feedMatchesLocked queues for c the records that match s but none of c's existing selectors. Node.mu is held.
 func (a *audience) feedMatchesLocked(c *client, s wire.Selector) {
 	if c.pending == nil {
-		return // c has not asked for the member list yet, and startFeed will cover all selectors
+		return // c has not asked for the member list yet; startFeed will send the matches of all its selectors
 	}
 	for r := range a.matchesLocked(s) {
 		if a.node.homeServer.feedsLocked(c, r) && !a.isSelectedLocked(c, r.Name) {

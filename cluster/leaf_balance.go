@@ -38,8 +38,8 @@ func (h *homes) handleFrame(hc *homeConn, kind byte, body []byte) error {
 	return n.presence.handleFrame(hc, kind, body)
 }
 
-// rehome makes one attempt to replace one of this leaf's homes with the named member. It only opens the new connection.
-// needsHomes later closes the old one as surplus, so the leaf never has fewer homes than before.
+// rehome makes one attempt to replace one of this leaf's homes with the named member. It only opens the new connection,
+// and needsHomes later closes the old one, so the leaf is never short of homes.
 func (h *homes) rehome(from *homeConn, member string) {
 	n := h.node
 	candidates := h.node.homeCandidates()

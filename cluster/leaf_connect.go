@@ -122,7 +122,7 @@ func (h *homes) beginHandshake(a *homeAttempt) bool {
 	h.outage.noteConnected()
 	a.state.begun = time.Time{}
 	if !a.isFormer && h.outage.prefersFormer() {
-		// The network is back, but the former homes get the first chance to reconnect.
+		// The network is back. Abandon this attempt, so that the leaf's former homes get the first chance to reconnect.
 		return false
 	}
 	if a.state.handshakes > 0 {
@@ -161,7 +161,8 @@ func (h *homes) endAttempt(a *homeAttempt, err error) {
 		if isSpare {
 			h.backOffLocked(t, isSpare)
 		} else if !online && !a.isFormer && errors.Is(err, mlnet.ErrNoAnswer) {
-			// Unresponsive homes may simply have crashed, but another unresponsive member suggests a network outage.
+			// Timeouts at former homes may only mean that they crashed. A timeout at another member suggests a network
+			// outage.
 			h.outage.noteSilence()
 		}
 	}
@@ -219,13 +220,14 @@ type homeConn struct {
 	now   func() time.Time // returns the current time on the home's clock
 
 	reportsAlive map[string]bool // keys of the instances that the home reports as alive
-	// claimed holds the instances that this node listed as alive in its FrameFollow, until the home sends their
-	// entries.
+	// claimed holds the instances that this node told the home are alive (in FrameFollow). Each is removed when the
+	// home reports on it.
 	claimed map[string]*roster.Record
 	listed  bool // the home's full member list has arrived
 
-	// listAgain is set if an entry from the home was rejected because its invitation or issuer is not in this node's
-	// charter. The channel is closed when this node's identity changes, and the list must then be requested again.
+	// listAgain is set if this node rejected a record from the home because its charter lacks the record's invitation
+	// or issuer. The channel is closed when this node's identity changes, and the member list must then be requested
+	// again.
 	listAgain <-chan struct{}
 
 	// referrals maps the key of each live leaf that this home does not serve to that leaf's homes. Only observers
@@ -362,9 +364,9 @@ func (h *homes) runConn(hc *homeConn) {
 	}
 	if len(h.conns) == 0 {
 		if !hc.listed {
-			// Losing a home that never sent its list does not start the phase of fast retries. Otherwise, a home that
-			// keeps disconnecting would prevent all power saving. Still reset the backoffs, because they were chosen
-			// while a home was responsive.
+			// The home never sent its member list, so dropConnLocked did not start fast retries; a home that keeps
+			// disconnecting would otherwise prevent all power saving. Reset the backoffs anyway, because they assumed
+			// that the leaf had a responsive home.
 			h.resetBackoffsLocked()
 		}
 		n.memberLog.Line("homes", slog.LevelWarn, "this leaf has lost its last home; retrying", "peer", hc.name, "err", err)
