@@ -27,8 +27,8 @@ import (
 // To learn whether it is reachable, a node sends a member a random token, and asks it to connect back and prove that it
 // knows the token. The node trusts only the arrival of that connection, not the member's report.
 
-// These are the dial-back timeouts, in addition to three round trips. They are chosen around TCP's retransmissions of a
-// lost SYN, after one second and after three.
+// These are the dial-back timeouts, to which three round trips are added. TCP retransmits a lost SYN after one second
+// and after three, so quickDialBack tolerates one loss and longDialBack two.
 const (
 	shortDialBack = 250 * time.Millisecond  // for a router's address, which is usually unreachable
 	quickDialBack = 1500 * time.Millisecond // when a false negative only makes the node a leaf briefly
@@ -132,7 +132,7 @@ func (re *reachability) sendCheck(ctx context.Context, member netip.AddrPort, ch
 	arrived, done := n.dialer.expect(check.Token)
 	defer done()
 	mlnet.ExtendDeadline(ctx, check.Timeout+n.settings.profile.dial)
-	// This connection has no heartbeats, so the interval acts as the response timeout.
+	// No heartbeats are sent on this connection, so setting their interval only sets how long to wait for the response.
 	conn.SetHeartbeatInterval(check.Timeout + n.settings.heartbeatInterval())
 	body, err := n.dialer.greet(ctx, conn, member, wire.FrameCheck, check.Append(nil), wire.FrameChecked)
 	if err != nil {
@@ -143,7 +143,7 @@ func (re *reachability) sendCheck(ctx context.Context, member netip.AddrPort, ch
 		return nil, fmt.Errorf("responded, but not as a Parley node: %w", err)
 	}
 	if n.identity == nil {
-		// Without certificates, only the response identifies the member to the dialer.
+		// Tell the dialer which member is at this address. Without certificates, the handshake does not reveal that.
 		n.dialer.NoteReached(checked.Member, member)
 	} else if peer, err := n.identity.Peer(stream.TLS); err != nil || peer.Name != checked.Member { // prevents one node from posing as several probers
 		return nil, cmp.Or(err, fmt.Errorf("responded as %s with the certificate of another node", checked.Member))
@@ -227,7 +227,7 @@ func (re *reachability) serveCheck(conn *control.Conn, stream *mlnet.ControlStre
 	return nil
 }
 
-// findDetour executes a check that asks whether a member is reachable by any route, including relays.
+// findDetour probes the member with check.Key by any route, including relays. allowed is false if rate-limited.
 func (re *reachability) findDetour(check wire.Check) (outcome byte, allowed bool) {
 	n := re.node
 	r := n.record(check.Key)
@@ -247,7 +247,7 @@ func (re *reachability) findDetour(check wire.Check) (outcome byte, allowed bool
 	return wire.Connected, true
 }
 
-// dialBack executes a dial-back. from is the address of the host that requested it.
+// dialBack connects to check.Addr and proves that it knows the token. from is the requester's address.
 func (re *reachability) dialBack(check wire.Check, from netip.Addr) (outcome byte, allowed bool) {
 	n := re.node
 	host := check.Addr.Addr()
@@ -331,11 +331,10 @@ type proberReport struct {
 	*checkResult // result for the local address
 
 	at     netip.AddrPort // the prober's address
-	scope  scope          // the prober's scope
-	mapped mapping        // another address at which the prober reached this node
+	scope  scope
+	mapped mapping // another address at which the prober reached this node
 }
 
-// Close implements io.Closer for dialrace. A report holds no resources.
 func (*proberReport) Close() error { return nil }
 
 func (report *proberReport) reached() bool { return report.Cause == nil || report.mapped.ip.IsValid() }
@@ -349,7 +348,7 @@ func (report *proberReport) proves() scope {
 	return min(report.scope, scopePrivate)
 }
 
-// ask is like examine, for a listed member.
+// ask requests a dial-back check from the member r.
 func (re *reachability) ask(ctx context.Context, r *roster.Record) (*proberReport, error) {
 	report, err := re.examine(ctx, re.node.dialer.AwaitAddr(ctx, r))
 	if err == nil && report.Member == re.node.name { // a load balancer or a duplicate private address led back to this node
@@ -409,8 +408,8 @@ func (re *reachability) examineAddresses(ctx context.Context, addr netip.AddrPor
 }
 
 // checkAndSearch runs checkDialBack and searchMapping concurrently, because a dial to a private address from the
-// internet just times out. An unreachable node then waits for only one timeout, and a node with a working mapping for
-// none.
+// internet usually runs into its timeout. An unreachable node thus waits for one timeout instead of two, and a node
+// with a working mapping returns as soon as it is found.
 func (re *reachability) checkAndSearch(ctx context.Context, addr, local netip.AddrPort, timeout time.Duration) (*checkResult, mapping, error) {
 	checking, stop := context.WithCancel(ctx)
 	defer stop()

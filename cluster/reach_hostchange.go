@@ -21,13 +21,13 @@ import (
 const (
 	addressPoll = 500 * time.Millisecond // usually costs one route lookup
 	savingPoll  = 2 * time.Second        // replaces addressPoll on a leaf that saves power
-	watchedPoll = time.Minute            // while the OS reports no change; retries a move that failed
-	familyPoll  = 5 * time.Second        // lists the interfaces
+	watchedPoll = time.Minute            // applies while the OS reports no change, to retry a failed address switch
+	familyPoll  = 5 * time.Second        // for the other IP family's address; lists all interfaces
 	namePoll    = 30 * time.Second       // queries DNS
 )
 
-// A host may get its new address before the network carries its packets, so a member repeats the announcement. A
-// longer outage is a partition, which the rejoin loop heals.
+// A member announces its new address repeatedly, because the network may not carry its packets immediately. If the
+// outage outlasts these repeats, the rejoin loop reconnects the member.
 const (
 	moveRepeatGap = time.Second
 	moveRepeats   = 30
@@ -79,7 +79,7 @@ func (re *reachability) guessAgain(present netip.Addr, firstGuess string) netip.
 		// The default route has come up, or the host has lost the current address.
 		return ip
 	}
-	return present // a VPN that takes over the default route does not move the node
+	return present // keep the address if only the default route has changed, for example to a VPN
 }
 
 func (re *reachability) resolveAgain(present netip.Addr) netip.Addr {
@@ -115,7 +115,7 @@ func (re *reachability) moveTo(ip netip.Addr) bool {
 		n.homeServer.dropAllLocked()
 		n.presence.hangUpLocked()
 		n.homes.clearDialStatesLocked()
-		if re.state.isLeaf() { // a leaf records the move once a home has confirmed it
+		if re.state.isLeaf() { // a leaf calls noteMoveLocked later, when it reconnects to a home
 			n.dialer.ForgetAll()
 			re.moved.Notify()
 			return nil
@@ -225,9 +225,9 @@ func (h *hostNetwork) run() {
 	}
 }
 
-// describe summarizes the parts of the host's network that a leaf depends on, so that irrelevant OS notifications can
-// be ignored. It returns nil, which disables this filter, after the watch has ended. It also returns nil on a member,
-// where a notification causes no traffic.
+// describe summarizes the parts of the host's network that a leaf depends on, so that noteReport can ignore irrelevant
+// OS notifications. It returns nil, so that none is ignored, if the OS watch has stopped or this node is a member. On a
+// member, a needless notification causes no traffic.
 func (h *hostNetwork) describe() []string {
 	if !h.node.isLeaf() || !h.isWatched() {
 		return nil
@@ -265,7 +265,6 @@ func (h *hostNetwork) polls() func() bool {
 			case <-n.ctx.Done():
 			}
 		}
-		// Every change replaces the channel, so this also detects changes between calls.
 		if next := h.changed.Next(); next != changed {
 			changed = next
 			latest = time.Now()
