@@ -9,15 +9,16 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// maxCollects limits the concurrent result requests to a peer that does not batch results. Each request waits for
-// handlers, so more of them would use up the slots that fetches and notifications need.
+// maxCollects limits the concurrent result requests to a peer of an older release, which needs one request per result.
+// Each request blocks until handlers finish, so too many would use up the call slots that fetches and notifications
+// need.
 const maxCollects = 64
 
 // awaitedResults tracks the Acked messages to one peer whose Publish calls are still waiting. While there are any, one
 // long poll is outstanding at the peer. The poll returns whichever results are ready, so a slow handler does not delay
 // the others.
 type awaitedResults struct {
-	awaited        map[uint64]*awaitedResult // by ack
+	awaited        map[uint64]*awaitedResult // keyed by the message's ack number
 	confirmed      uint64                    // number of results received from the peer
 	stopCollecting context.CancelFunc        // nil unless collect is running
 
@@ -121,7 +122,7 @@ func (a *awaitedResult) await(ctx context.Context, node, topic string) (handledB
 
 func (x *publisher) startCollectingLocked(p *peer) {
 	if p.stopCollecting != nil || len(p.awaited) == 0 {
-		// The outstanding poll will also return the new results, or all callers have given up.
+		// Either a poll is already outstanding and will return the new results too, or no Publish is waiting any more.
 		return
 	}
 	ctx, cancel := context.WithCancel(p.ctx)
@@ -158,8 +159,8 @@ func (x *publisher) collect(ctx context.Context, p *peer, confirmed uint64) {
 }
 
 func (x *publisher) requestResults(ctx context.Context, p *peer, confirmed uint64) (codec.TopicResults, error) {
-	// The peer responds within resultWait. This deadline only overrides the Messenger's default, which may be
-	// shorter.
+	// The peer responds within resultWait. This long deadline only keeps the Messenger from applying its default
+	// timeout, which may be shorter than that.
 	ctx, cancel := context.WithTimeout(ctx, time.Hour)
 	defer cancel()
 	reply, err := x.call(ctx, p.instance, codec.TopicCall{Op: codec.TopicAwaitResults, Number: confirmed})
@@ -191,7 +192,7 @@ func (x *publisher) collectOne(ctx context.Context, p *peer, ack uint64) (handle
 		if errors.Is(e, context.DeadlineExceeded) { // the handler is still running
 			return "", failure(p.name, unicast.Unknown, context.DeadlineExceeded)
 		}
-		// The outcome is at least UNKNOWN, because the message was delivered even if this call was not.
+		// Never report NOT DELIVERED: the message itself arrived, even if this request for its result did not.
 		return "", failure(p.name, max(e.Outcome, unicast.Unknown), e.Err)
 	}
 	if len(reply) != 1 {

@@ -93,8 +93,8 @@ type Subscription struct {
 	onLagged      func(int)
 	parallel      int // written with subscriber.mu and mu held
 	borrows       bool
-	revision      uint64 // the interest revision that added the last pattern
-	era           uint64 // wiring.TopicView.Era at the latest search for publishers; guarded by interest.mu
+	revision      uint64 // the node's subscription revision after this subscription was added
+	era           uint64 // the directory's Era when publishers were last searched for; guarded by interest.mu
 
 	awaitConsumer func(context.Context) // see topicsAPI.AwaitConsumer; may be nil
 
@@ -269,8 +269,8 @@ func (s *Subscription) work() {
 	}
 }
 
-// end closes the subscription when its goroutine exits. If a handler called runtime.Goexit, end also fails current,
-// which was being handled, and the queued messages.
+// end closes the subscription when its goroutine exits. If a handler called runtime.Goexit, current is the run that it
+// was handling, and end fails that run and all queued messages.
 func (s *Subscription) end(current *run) {
 	s.Close()
 	s.t.sub.forget(s)
@@ -282,7 +282,7 @@ func (s *Subscription) end(current *run) {
 		s.popLocked().finish(errUnsubscribed)
 	}
 	s.mu.Unlock()
-	if unhandled, _ := s.countUnhandled(); unhandled > 0 && s.group == "" { // for a group, the publisher reports the drops
+	if unhandled, _ := s.countUnhandled(); unhandled > 0 && s.group == "" { // a group's drops are reported by the publisher instead
 		s.reportMissed(unhandled)
 	}
 }
@@ -294,8 +294,8 @@ func (s *Subscription) process(r *run, missed int) (dropped int, err error) {
 		return s.lagged(missed + r.Count), nil
 	}
 	if r.Stamp != 0 && !s.values.admit(r) {
-		// The retained message is outdated, a duplicate, or only a timestamp. It counts as missed only if it was sent
-		// live.
+		// Skip a retained message that is outdated, a duplicate, or only a timestamp. It counts as missed only if it is
+		// an original publication, not a replay.
 		if r.Kind == codec.TopicLive {
 			missed++
 		}
@@ -330,7 +330,9 @@ func (s *Subscription) reportMissed(missed int) {
 	s.onLagged(missed)
 }
 
-var errUnsubscribed = fmt.Errorf("%w", ErrUnseen) // marks a closed subscription; distinct from any error that a handler can return
+// errUnsubscribed marks a message that was not handled because the subscription closed. It wraps ErrUnseen so that ==
+// can tell it from a handler's own ErrUnseen.
+var errUnsubscribed = fmt.Errorf("%w", ErrUnseen)
 
 // A cursor holds the messages of a batch that have not been passed to the handler yet.
 type cursor struct {
@@ -393,8 +395,8 @@ func (s *Subscription) handleUntilError(ctx context.Context, r *run, rest *curso
 			// The handler was interrupted, and may have done part of its work.
 			return fmt.Errorf("%w: the subscription was closed while its handler ran", unicast.ErrNoResult)
 		case isFromReceipt(err):
-			// Keep only the text. The wrapped error would wrongly indicate that this handler has not seen its
-			// message.
+			// Return only the error's text. Its ErrUnseen or ErrDeferred would wrongly suggest that this handler has
+			// not processed its message.
 			return errors.New(err.Error())
 		default:
 			return err
