@@ -40,7 +40,7 @@ type want struct {
 	number      uint64    // sequence number of the wire.Want that added the selector
 	firstAnswer time.Time // time of the first answer from any home
 	used        time.Time
-	holds       int       // number of active holds, which prevent expiry
+	holds       int       // number of unreleased calls of hold, which prevent expiry
 	probed      time.Time // when readers were woken because the selector is about to expire; reset by a read
 }
 
@@ -118,13 +118,14 @@ func (d *demand) needLocked(s wire.Selector) (known bool) {
 	defer d.mu.Unlock()
 	all := d.wants[everyLeaf]
 	if s != everyLeaf && d.wants[s] == nil && all != nil && all.probed.IsZero() && d.isKnownLocked(all) {
-		return true // add no selector, or a broadcast would create one for every leaf
+		// everyLeaf already includes s. Adding s would make a broadcast create one selector per leaf.
+		return true
 	}
 	return d.isKnownLocked(d.useLocked(s)) || all != nil && d.isKnownLocked(all)
 }
 
-// useLocked returns the want that covers s, creating it if necessary, and marks it as used. Node.mu and d.mu are
-// held.
+// useLocked returns the want for s, or for everyLeaf if there are too many selectors. It creates the want if necessary,
+// and marks it as used. Node.mu and d.mu are held.
 func (d *demand) useLocked(s wire.Selector) *want {
 	if d.wants[s] == nil && !d.hasCapacityLocked(s) {
 		s = everyLeaf
@@ -173,8 +174,8 @@ func (d *demand) sendLocked(change wire.Want) (number uint64) {
 	return d.number
 }
 
-// hold tracks the leaves that match s until release is called, which must happen exactly once. It does not wait for
-// the homes to answer.
+// hold keeps the selector s from expiring until release is called, which must happen exactly once. It registers s if
+// necessary, but does not wait for the homes to answer.
 func (d *demand) hold(s wire.Selector) (release func()) {
 	d.node.mu.RLock()
 	defer d.node.mu.RUnlock()
@@ -249,7 +250,8 @@ func (d *demand) homeDroppedLocked(hc *homeConn) {
 	d.mu.Unlock()
 	d.node.homes.lostAt = time.Now()
 	if !wasSelective {
-		// A home of an older release sent all leaves. Drop the unselected ones, or they would appear to fail.
+		// The home sent all leaves, because it runs an older release. Drop the unselected ones, which would otherwise
+		// be marked as failed.
 		d.pruneLocked()
 	}
 	await.Signal(d.wake)

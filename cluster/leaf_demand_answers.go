@@ -49,8 +49,8 @@ func (d *demand) gapLocked(target string, isAnswered bool) *LookupError {
 	return &LookupError{Node: target, Err: unansweredError{}}
 }
 
-// observerGapLocked is the part of demand.gapLocked for an observer that is not a leaf, once the homes have answered.
-// n.mu is held.
+// observerGapLocked returns an error if an observer that is not a leaf may be missing nodes that match target, even
+// though the homes have answered. n.mu is held.
 func (n *Node) observerGapLocked(target string) *LookupError {
 	name := target
 	if target == "*" || codec.IsGroup(target) {

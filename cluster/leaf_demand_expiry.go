@@ -13,7 +13,7 @@ import (
 
 const (
 	// These constants are how long a selector is kept after its last read. The selector for all leaves is expensive, so
-	// it lasts only about as long as a broadcast's idle connections.
+	// it is kept only about as long as a broadcast's connections stay open when idle.
 	wantLifetime    = 10 * time.Minute
 	wantAllLifetime = 2 * time.Minute
 
@@ -131,7 +131,7 @@ func (d *demand) isSelectiveLocked() bool {
 	return len(d.answers) > 0 && len(d.answers) == len(d.node.presence.conns) && d.wants[everyLeaf] == nil
 }
 
-// selectionLocked returns the records that a home keeps up to date. Node.mu is held.
+// selectionLocked returns the records for which the home hc sends updates. Node.mu is held.
 func (d *demand) selectionLocked(hc *homeConn) []*roster.Record {
 	records := slices.Collect(d.node.table.All())
 	if !d.isActiveLocked() || hc.level < wire.LevelFleet {
@@ -167,7 +167,7 @@ func (d *demand) pruneNamesLocked(names ...string) {
 	}
 }
 
-// isSelectedLocked reports whether the homes keep a name up to date. Node.mu is held.
+// isSelectedLocked reports whether the homes send updates about the named node. Node.mu is held.
 func (d *demand) isSelectedLocked(name string) bool {
 	n := d.node
 	instances := n.table.Instances(name)
