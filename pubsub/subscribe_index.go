@@ -38,7 +38,7 @@ type subscriber struct {
 type entry struct {
 	selector
 	subs     []*Subscription
-	since    map[*Subscription]uint64 // the interest revision at which each subscription was added
+	since    map[*Subscription]uint64 // the node's subscription revision when each subscription was added
 	slots    *unicast.Slots           // handler slots of a group
 	capacity int
 	next     int

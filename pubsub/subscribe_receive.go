@@ -14,8 +14,9 @@ import (
 const (
 	maxFeeds = 64 // limit on tracked publisher instances per node name
 
-	// chainTime is how long a batch waits for its predecessor. The predecessor arrives first, so the wait only covers
-	// scheduling delays. If the predecessor was rejected, the publisher resends both.
+	// chainTime is how long a batch waits for the previous batch to be queued. Batches arrive in order but are served
+	// concurrently, so only scheduling delays need to be allowed for. If the previous batch was rejected, the publisher
+	// resends both.
 	chainTime = 2 * time.Second
 )
 
@@ -42,8 +43,8 @@ func (x *subscriber) serveBatch(ctx context.Context, from instance, c *peerCall)
 	source := x.sources[from.name]
 	hasOtherInstances := func() bool { return len(source.feeds) > 1 }
 	if f.latest == 0 && hasOtherInstances() {
-		// The publisher may have restarted before gossip shows it. Wait for the member list to show which instance is
-		// newer.
+		// This is the first batch from an instance of a node that has others, so the node may have restarted. Wait for
+		// the member list to show which instance is newer.
 		x.senderOf(from, source).AwaitListed(ctx, &x.mu)
 	}
 	if !x.awaitPreviousLocked(ctx, f, c.Previous) {
@@ -66,7 +67,8 @@ func (x *subscriber) serveBatch(ctx context.Context, from instance, c *peerCall)
 		allowed := x.allows(ctx, r)
 		switch {
 		case allowed && x.ended && from != x.self():
-			// Deliver to no subscription during shutdown, which the publisher has not learned of yet.
+			// This node is shutting down, so deliver to no subscription. The publisher has not learned of the shutdown
+			// yet.
 		case allowed:
 			subs = x.appendMatchingLocked(subs, r)
 		case !r.isStampOnly():
@@ -121,7 +123,6 @@ func (x *subscriber) awaitPreviousLocked(ctx context.Context, f *feed, previous 
 func (x *subscriber) countArrival(r *run, allowed bool, subscriptions int) {
 	switch count := uint64(r.Count); {
 	case !r.hasMessages():
-		// Drop counts and timestamps without a body are not messages.
 	case !allowed:
 		x.count.forbidden.Add(count)
 	case subscriptions == 0:
@@ -151,7 +152,6 @@ func (x *subscriber) feedOfLocked(from instance) *feed {
 		f.results.memory = x.mail.Budget().Account(maxResultBytes)
 	}
 	if len(s.feeds) == maxFeeds {
-		// Many restarts or observers have used this name. Evict the least recently used feed.
 		s.feeds[0].results.close()
 		s.feeds = slices.Delete(s.feeds, 0, 1)
 	}
@@ -186,7 +186,7 @@ func (x *subscriber) allows(ctx context.Context, r *run) bool {
 	if r.Topic == "" && x.mail.AllowsSome(ctx, "publish") {
 		return true // a drop count that is not specific to a topic
 	}
-	if !r.isStampOnly() { // timestamps also go to nodes that never subscribed, so do not log them
+	if !r.isStampOnly() { // do not log bare timestamps, which are sent even to nodes that never subscribed
 		x.mail.NoteForbidden(r.from, "publish", r.Topic)
 		x.log.Warn("message rejected by the policy", "peer", r.from, "kind", "publish", "topic", r.Topic)
 	}
@@ -202,8 +202,8 @@ func (x *subscriber) appendMatchingLocked(subs []*Subscription, r *run) []*Subsc
 		for _, s := range e.subs {
 			isMeant := r.Through == 0 || r.After < e.since[s] && e.since[s] <= r.Through
 			hasIt := len(s.extraPatterns) > 0 && slices.Contains(subs, s)
-			// A retained message specifies the revisions that it is meant for, so that no subscription receives it
-			// both live and as a replay. A subscription with several matching patterns is added only once.
+			// A retained message is addressed to the subscriptions added within a range of revisions, so that none
+			// receives it both live and as a replay. A subscription with several matching patterns is added only once.
 			if isMeant && !hasIt {
 				subs = append(subs, s)
 			}
