@@ -38,7 +38,7 @@ func (pr *presence) sayHello(ctx context.Context, via mlnet.DialFunc, addr netip
 		home, err = n.verifier.checkHome(stream)
 	}
 	if !stop() && err == nil {
-		// ctx expired just after the welcome, which closed the connection.
+		// ctx expired just after the welcome, so the AfterFunc has closed the connection.
 		err = context.Cause(ctx)
 	}
 	if err != nil {

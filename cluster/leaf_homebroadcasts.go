@@ -74,7 +74,7 @@ func (c *client) appendBroadcasts(b []byte, stream *mlnet.ControlStream) []byte 
 	return b
 }
 
-// wakeAfter schedules a wakeup of conn's writer. It is called with q.mu held.
+// q.mu is held.
 func (q *broadcastQueue) wakeAfter(delay time.Duration, conn *control.Conn) {
 	if q.poll == nil {
 		q.poll = time.AfterFunc(delay, conn.Wake)
@@ -83,7 +83,7 @@ func (q *broadcastQueue) wakeAfter(delay time.Duration, conn *control.Conn) {
 	}
 }
 
-// broadcast queues a user message for this home's leaves, and returns how many of their queues were full.
+// broadcast queues a user message for this home's leaves, and returns the number of full queues.
 func (hs *homeServer) broadcast(msg []byte) (dropped int) {
 	hs.node.mu.RLock()
 	defer hs.node.mu.RUnlock()

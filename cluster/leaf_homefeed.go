@@ -47,7 +47,7 @@ type client struct {
 	broadcasts broadcastQueue // has its own lock
 
 	latest  *roster.Record // a newer record that the leaf has sent since its hello, or nil
-	vouched bool           // the client is a leaf that has listed this node as a home
+	vouched bool           // the client is a leaf whose HomeList includes this node
 
 	pending map[string]knownState // changed instances to send; nil before the client's FrameFollow
 	held    map[string]knownState // withheld changes; see massFailureSize
@@ -73,8 +73,8 @@ func knownStateOf(r *roster.Record) knownState {
 	return knownState{r.Stamp, r.Alive(), r.Forgotten, strings.Join(r.HomeList.Homes, " ")}
 }
 
-// bucketOf returns the digest bucket of r. A bucket that differs is sent in full. Members and leaves use separate
-// buckets, so that a member's change does not resend leaves to every returning client.
+// bucketOf returns the digest bucket of r. If a client's digest of a bucket differs, the home sends all of its records.
+// Members and leaves use separate buckets, so that a member's change does not resend leaves to every returning client.
 func bucketOf(r *roster.Record) int {
 	bucket := int(r.Instance % (wire.Buckets / 2))
 	if r.Leaf {
@@ -83,8 +83,9 @@ func bucketOf(r *roster.Record) int {
 	return bucket
 }
 
-// twinOf returns the bucket that an instance used before it switched between member and leaf. If a client missed both
-// the switch and the instance's goodbye, only that bucket differs, because the digests omit goodbyes.
+// twinOf maps an instance's member bucket to its leaf bucket, and vice versa. If a client missed both an instance's
+// switch between member and leaf and its goodbye, only the former bucket differs, because the digests omit nodes that
+// left.
 func twinOf(bucket int) int { return (bucket + wire.Buckets/2) % wire.Buckets }
 
 // isFed reports whether r counts toward the digests that a home compares with the leaf identified by key.
@@ -92,9 +93,9 @@ func isFed(r *roster.Record, key string) bool {
 	return !r.Observer && !r.Forgotten && r.Key != key
 }
 
-// accepts reports whether r may be sent to c. A forgotten record is sent only if c supports forgetting. A presumed
-// failure is normally not sent, because it could not be withdrawn later. However, a client that tracks leaves on demand
-// does get the presumed failures of leaves. It would otherwise report a leaf that is about to reconnect as unknown.
+// accepts reports whether r may be sent to c. A forgotten record is sent only if c.listsDown. A presumed failure is
+// normally not sent, because it could not be withdrawn later. The exception is a leaf's presumed failure for a client
+// with Config.LeavesOnDemand, which would otherwise report a leaf that is about to reconnect as unknown.
 func (c *client) accepts(r *roster.Record) bool {
 	if r.Forgotten {
 		return c.listsDown() && !isRevoked(r) // each node applies a revocation itself
