@@ -19,7 +19,7 @@ const (
 	recheckMax = 10 * time.Minute
 )
 
-// homelessTime is how long a leaf waits for its homes to return before it may take over their role.
+// homelessTime is how long a leaf waits for its homes to return before it may become a member to replace them.
 const homelessTime = 15 * time.Second
 
 // awaitDialable promotes this leaf to a member once it is reachable.
@@ -41,10 +41,11 @@ func (re *reachability) awaitDialable() {
 			recheck = time.After(backoff.Next())
 		case from := <-re.sought:
 			if len(n.Reach().Homes) > 0 {
-				// The refusal has already referred the joining node to members.
+				// This leaf has homes, so its refusal has already referred the joining node to members.
 				continue
 			}
-			if now := n.view.version(); now != lists { // restart the wait, because the leaf may have had a home meanwhile
+			// Restart the wait if the member list has changed, because the leaf may have had a home meanwhile.
+			if now := n.view.version(); now != lists {
 				homeless = time.Now()
 				lists = now
 			}
@@ -60,9 +61,9 @@ func (re *reachability) awaitDialable() {
 // noteSought is called after this leaf has refused a node that tried to join through it.
 func (re *reachability) noteSought(from netip.Addr) { trySend(re.sought, from) }
 
-// isStranded reports whether all members that could be homes have left, and there is no seed that could return. No
-// member can then dial this leaf back. A joining node's connection must therefore suffice as proof of reachability,
-// even though it may come from behind the same router.
+// isStranded reports whether all members that could be homes have left, and this leaf has no seed that could return. No
+// member can then dial it back, so a connection from a joining node is accepted as proof of reachability, even one from
+// behind the same router.
 func (re *reachability) isStranded() bool {
 	n := re.node
 	hasSeed := slices.ContainsFunc(n.Seeds(), func(s SeedStatus) bool { return !errors.Is(s.Err, ErrSelf) })
@@ -109,8 +110,8 @@ func (re *reachability) findDialable() *proberReport {
 	return best
 }
 
-// isDialedBy reports whether a dial-back from a home arrives. It needs no handshake, which keeps it cheap for the
-// many leaves that stay unreachable.
+// isDialedBy asks a home to dial this leaf back, and reports whether the dial arrives. The request uses the existing
+// control connection, which keeps it cheap for the many leaves that stay unreachable.
 func (re *reachability) isDialedBy(hc *homeConn) bool {
 	if seen := hc.source.seenAs; re.mayMap() && re.isPlausible(hc.addr, seen) && re.checkOverControl(hc.conn, re.withPort(seen)) {
 		return true

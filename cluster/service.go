@@ -101,7 +101,8 @@ var anyHost = &roster.Hosts{Any: true}
 
 func (p *publisher) atOwnAddress(endpoint string) string {
 	n := p.node
-	// Services are stored with the initial address, which readers replace with the current one.
+	// Store the endpoint with this node's initial address as its host. Peers replace that with the current address, so
+	// the endpoint survives an address change.
 	first := n.transport.Advertise.Addr()
 	host, err := netip.ParseAddr(Endpoint{URL: endpoint}.Host())
 	if err != nil || !host.IsUnspecified() {
@@ -161,7 +162,7 @@ func (p *publisher) changeOwnLocked(changes ...codec.Service) error {
 func (p *publisher) fitsMetadataLocked(service, endpoint string) bool {
 	all, withSlash := 192, 96 // bytes
 	if p.node.identity != nil {
-		all, withSlash = 96, 32 // the seal takes more than half of the metadata
+		all, withSlash = 96, 32 // the signature takes more than half of the metadata
 	}
 	spend := func(service, endpoint string) {
 		size := 2 + len(service) + 2 + len(endpoint)

@@ -51,7 +51,6 @@ func (c *catalog) sendQuery(ctx context.Context, owner *roster.Record, q codec.S
 	}
 	switch {
 	case err != nil:
-		// The query could not be encoded or signed, which is logged below.
 	case !q.Stream && owner.Leaf: // a leaf does not list observers, so include this node's record
 		err = n.sendPacket(owner, wire.UserMsg(wire.MsgQueryWithRecord, wire.Sized(n.record(n.key).Raw), payload))
 	case !q.Stream:
@@ -72,8 +71,8 @@ func (c *catalog) handleQuery(record, payload []byte) {
 	n := c.node
 	request := n.verifier.parseRequest(wire.MsgQuery, payload)
 	q, err := codec.ParseServiceQuery(request.Body)
-	// Reject a record in a UDP query, because the reply would go to any address that the record claims. A leaf is
-	// exempt, because its home routes the reply.
+	// Reject a UDP query that includes a record, because the reply would go to any address that the record claims. A
+	// leaf accepts such a query, because its home routes the reply.
 	if err != nil || record != nil && !q.Stream && !n.isLeaf() {
 		n.count(&n.stats.Malformed)
 		return
@@ -109,7 +108,8 @@ func (c *catalog) answer(to *roster.Record, q codec.ServiceQuery) bool {
 }
 
 // startStreamAnswer sends the answer over a stream in the background, or returns false if the memory budget is
-// exhausted. The budget is divided among hosts, so a slow reader delays only itself, however many names it uses.
+// exhausted. The budget is divided by host, so a peer that reads slowly delays only its own host's answers, however
+// many node names it uses.
 func (c *catalog) startStreamAnswer(to *roster.Record, q codec.ServiceQuery) bool {
 	n := c.node
 	const connection = 64 << 10 // estimated memory per connection, in bytes
@@ -134,7 +134,7 @@ func (c *catalog) answerTime(r *roster.Record) time.Duration {
 	} else if r != nil && r.Key != n.key {
 		roundTrip, _ = n.transport.RoundTrip(r.Key)
 	}
-	if r != nil && r.Leaf { // allow extra time, because only its homes know a leaf's round trip
+	if r != nil && r.Leaf { // allow extra time, because the round trip from home to leaf is unknown
 		return 2*answer + 2*roundTrip
 	}
 	return max(answer, 2*roundTrip)
@@ -243,13 +243,13 @@ func (c *catalog) noteIfDisallowed(r *roster.Record, service, endpoint string) {
 	}
 }
 
-// The code below implements Config.FetchOnDemand. A read that depends on an outdated copy starts a fetch. Watchers read
-// again after each change, so no registration is needed, and fetching stops once nothing reads.
+// The code below implements Config.FetchOnDemand. A lookup that needs a peer's outdated services starts a fetch.
+// Watchers repeat their lookup after each change, so a peer's services are fetched only while something uses them.
 
 func isPast(due time.Time) bool { return !due.IsZero() && !time.Now().Before(due) }
 
-// demandAll starts the necessary fetches for the nodes that match a FetchServices target. It returns the latest of
-// their deadlines, and an ErrNotFetched for that node.
+// demandAll starts the necessary fetches for the nodes that match a FetchServices target. It returns the latest fetch
+// deadline, and an ErrNotFetched for the node with that deadline.
 func (c *catalog) demandAll(target, service string) (last time.Time, missing error) {
 	n := c.node
 	if codec.IsGroup(target) {
@@ -287,13 +287,13 @@ func (c *catalog) demandLocked(r *roster.Record, service string) (due time.Time)
 }
 
 // unfetched reports whether looking up service in r requires a fetch. It is always false without FetchOnDemand, because
-// lookups then use the previous copy.
+// lookups then use the last fetched services.
 func (c *catalog) unfetched(r *roster.Record, service string) bool {
 	return c.node.settings.FetchOnDemand && r.Behind() && (service == "" || r.Services[service] == "" && r.Filter.MayHave(service))
 }
 
-// followsLocked reports whether a watcher lists r as a provider of service.
-// Lookup then uses the previous copy during a fetch. Node.mu is held.
+// followsLocked reports whether a watcher lists r as a provider of service. If so, Lookup returns the last known
+// endpoint while r's services are being fetched. Node.mu is held.
 func (c *catalog) followsLocked(r *roster.Record, service string) bool {
 	for w := range c.watchers {
 		if w.service == service && w.providers[r.Name] == r.Endpoint(service) {
