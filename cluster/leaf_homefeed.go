@@ -47,7 +47,7 @@ type client struct {
 	broadcasts broadcastQueue // has its own lock
 
 	latest  *roster.Record // a newer record that the leaf has sent since its hello, or nil
-	vouched bool           // the client is a leaf whose HomeList includes this node
+	vouched bool           // the client is a leaf that has sent a HomeList that includes this node
 
 	pending map[string]knownState // changed instances to send; nil before the client's FrameFollow
 	held    map[string]knownState // withheld changes; see massFailureSize

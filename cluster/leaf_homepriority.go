@@ -59,7 +59,7 @@ func (hs *homeServer) isOutranked(leaf *client, home string) bool {
 	return hashOfName(home, leaf.record.Name) < hashOfName(hs.node.name, leaf.record.Name)
 }
 
-// noteHomesLocked records whether a leaf may be displaced, given the homes that it has listed. Node.mu is held.
+// noteHomesLocked records whether a leaf may be displaced, given the homes in its HomeList. Node.mu is held.
 func (hs *homeServer) noteHomesLocked(leaf *client, homes []string) {
 	key := leaf.record.Key
 	if hs.leaves[key] != leaf {

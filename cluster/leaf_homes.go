@@ -231,9 +231,9 @@ func (h *homes) untilNextAttempt() time.Duration {
 	return pause
 }
 
-// needsHomes reports whether this node is a leaf that has too few good homes, or a home whose heartbeat reply is late.
-// If the leaf has enough good homes, needsHomes closes the surplus connections. It leaves a late connection open,
-// because only a timeout there closes the connections relayed through that home.
+// needsHomes reports whether this node is a leaf that has too few good homes, or has a home whose heartbeat reply is
+// late. If there are enough good homes, needsHomes closes the surplus connections. It lets a late connection time out
+// instead, because only the timeout also closes the connections relayed through that home.
 func (h *homes) needsHomes() bool {
 	n := h.node
 	n.mu.Lock()
@@ -256,8 +256,8 @@ func (h *homes) needsHomes() bool {
 		case hc.conn.IsLate():
 			late = true
 		case !hc.listed && !n.table.Current(hc.name).Alive():
-			// The other homes do not list this home as alive. Wait for its member list, so that introduce can send them
-			// its record.
+			// The other homes do not list this home as alive. Keep it until its member list arrives, so that introduce
+			// can send its record to the other homes.
 		case !hc.listed && kept[len(kept)-1].yields:
 			// This new home will replace one that asked to be replaced, once its member list is complete.
 		case !slices.Contains(kept[:h.wanted()], hc):
@@ -361,8 +361,9 @@ func compareBool(a, b bool) int {
 	return -1
 }
 
-// These rates limit seekSecondOpinion. isolatedHomeCheckRate applies while the home lists no other member as alive, as
-// a revoked home soon does. The slower singleHomeCheckRate applies otherwise, because the home's list may be false.
+// These rates limit seekSecondOpinion. isolatedHomeCheckRate applies while the home lists no other member as alive,
+// which is typical of a revoked home. Otherwise the leaf still checks, at singleHomeCheckRate, because the home's list
+// may be false.
 var (
 	isolatedHomeCheckRate = pace.Rate{Every: 10 * time.Second, Burst: 1}
 	singleHomeCheckRate   = pace.Rate{Every: 5 * time.Minute, Burst: 1}
