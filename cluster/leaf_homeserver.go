@@ -186,7 +186,8 @@ func (hs *homeServer) serveHello(conn *control.Conn, stream *mlnet.ControlStream
 		return err
 	}
 	if r.Leaf && n.isLeaf() {
-		// The leaf will be refused below. If no member remains, this node may promote itself to serve it.
+		// A leaf cannot be a home, so the caller will be refused below. If no member remains, this node may become a
+		// member to serve it.
 		n.reachability.noteSought(dial.AddrOf(conn.RemoteAddr()).Addr())
 	}
 	c := &client{conn: conn, record: r, heartbeatInterval: min(max(hello.HeartbeatInterval, minHeartbeatInterval), maxHeartbeatInterval), level: hello.Level}
@@ -202,8 +203,8 @@ func (hs *homeServer) serveHello(conn *control.Conn, stream *mlnet.ControlStream
 		return err
 	}
 	if r.Leaf {
-		// Send the state now. A new leaf skips the broadcasts that the state lists, so a later state would make it miss
-		// some.
+		// Send the consumer's state now. A new leaf treats the broadcasts in that state as already seen, so a later
+		// state would make it miss some.
 		n.inbox.sendState(conn)
 	}
 	var limits frameLimits
@@ -216,7 +217,8 @@ func (hs *homeServer) serveHello(conn *control.Conn, stream *mlnet.ControlStream
 			return hs.handleFrame(c, kind, body)
 		},
 		More: func(b []byte) []byte { // also called after each heartbeat
-			// Announce a key change, because a rotation skips any leaf that its initiator does not list.
+			// Tell the leaf when the gossip key changes, because a rotation skips leaves that the initiating node does
+			// not know.
 			if id := n.Keys().IDs()[0]; r.Leaf && id != welcome.KeyID {
 				welcome.KeyID = id
 				b = control.AppendFrame(b, wire.FrameKey, []byte(id))
@@ -553,7 +555,6 @@ func (hs *homeServer) forwardMsg(from *client, body []byte) {
 	case next != nil:
 		next.conn.Send(wire.FrameMsg, body)
 	case from.record.Leaf && to.Alive():
-		// The receiver is a member or a leaf of another home.
 		_ = n.sendPacket(to, msg)
 	}
 }
