@@ -76,7 +76,7 @@ func (n *Node) InGroup(group string) bool {
 	return claimsGroup(n.record(n.key), group)
 }
 
-// mayEnter reports whether the policy allows r in group. It may verify a certificate, so n.mu is not held.
+// mayEnter reports whether the policy allows r in group. It may verify a certificate, so call it without n.mu.
 func (n *Node) mayEnter(r *roster.Record, group string) bool {
 	if n.identity == nil {
 		return true
@@ -130,12 +130,11 @@ func (n *Node) GroupMembers(group string) ([]string, error) {
 	case n.ended.Load():
 		return nil, n.closedError("lookup " + group)
 	case gap != nil && (!gap.NoHome || !time.Now().Before(due)):
-		// Report a missing home only once pending service fetches are overdue, because the leaf may still reach its
-		// neighbors.
+		// This node may not know all of the group's nodes. If the cause is that it has no home, report that only after
+		// pending service fetches are overdue, because it may still reach nodes on its local network.
 		return names, gap
 	case missing != nil && (len(names) == 0 || time.Now().Before(due)):
-		// A fetch may still find more group members. Once it is overdue, the known ones are returned without an
-		// error.
+		// A pending fetch may still find more group members.
 		return names, missing
 	case len(claiming) == 0:
 		return nil, n.emptyGroupError(group)

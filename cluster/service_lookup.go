@@ -96,7 +96,8 @@ func (n *Node) lookupErrorLocked(node string, services ...string) error {
 	return n.listedErrorLocked(node, services...)
 }
 
-// listedErrorLocked is like lookupErrorLocked, but does not start tracking the node. n.mu is held.
+// listedErrorLocked returns the error for a lookup of node and services, using only the records that this node already
+// has. Unlike lookupErrorLocked, it does not request the node's record from the homes. n.mu is held.
 func (n *Node) listedErrorLocked(node string, services ...string) error {
 	r := n.findOrRevokedLocked(node)
 	if r == nil {
@@ -108,8 +109,8 @@ func (n *Node) listedErrorLocked(node string, services ...string) error {
 		if r.Status == roster.Left {
 			e.Err = ErrLeft
 		} else if r.CertificateErr == nil && (why.Node == node || n.isAloneLocked()) {
-			// Blame a refusal only if it came from that node or no member responds. Otherwise, the node may simply have
-			// crashed.
+			// Report a rejection of this node's certificate as the cause only if it came from that node, or if no
+			// member responds. Otherwise, that node may simply have crashed.
 			e.Refusal = why
 			e.NoHome = n.homes.isHomelessLocked()
 		}
@@ -126,8 +127,8 @@ func (n *Node) listedErrorLocked(node string, services ...string) error {
 	return nil
 }
 
-// refusalIfAloneLocked returns the latest Refusal if this node has no live peers, since that may be the cause. n.mu
-// is held.
+// refusalIfAloneLocked returns the latest rejection of this node's certificate if the node has no live peers, because
+// the rejection may be why it has none. n.mu is held.
 func (n *Node) refusalIfAloneLocked() Refusal {
 	if !n.isAloneLocked() {
 		return Refusal{}
@@ -141,7 +142,8 @@ func noServiceError(r *roster.Record, service string) *LookupError {
 	e := &LookupError{Node: r.Name, Service: service, Instance: r.Instance, Elsewhere: r.Advertised(service), Err: ErrNoService}
 	for name := range r.ServiceNames {
 		e.More++
-		// Keep only the first names, because the remaining ones sort after them.
+		// ServiceNames yields the metadata's services and then the rest in sorted order, so later names cannot be among
+		// the first maxOffers.
 		if e.More <= len(r.Services)+maxOffers {
 			e.Offers = append(e.Offers, name)
 		}
@@ -187,7 +189,7 @@ func (n *Node) WaitForNode(ctx context.Context, node string, services ...string)
 		case <-changed:
 		case <-ctx.Done():
 			err = n.withSuggestions(missing)
-			return fmt.Errorf("cluster: wait for %s: %w: %s%.0w", node, context.Cause(ctx), missing.Reason(), err) // %.0w only wraps
+			return fmt.Errorf("cluster: wait for %s: %w: %s%.0w", node, context.Cause(ctx), missing.Reason(), err) // %.0w wraps err without printing it
 		}
 	}
 }
@@ -226,7 +228,7 @@ func (n *Node) Providers(ctx context.Context, service string) iter.Seq[map[strin
 			changed := w.Next()
 			ended := n.ended.Load()
 			n.mu.RUnlock()
-			// Rate-limit large sets, or a mass start would copy the set for each join.
+			// Rate-limit updates of large sets. Otherwise, the set would be copied once per join when many nodes start.
 			gap := n.timing.scaled(time.Duration(len(set)/largeCluster) * 30 * time.Millisecond)
 			gap = min(gap, maxProvidersGap)
 			if ended || !yield(set) {
