@@ -28,7 +28,8 @@ func (h *homes) joinAtSeed(ctx context.Context, seed netip.AddrPort) error {
 	n.mu.RUnlock()
 	listed := h.candidatesAt(seed)
 	if admitted && (len(listed) > 0 && !online || slices.ContainsFunc(listed, (*roster.Record).Alive)) {
-		// Only wait, because maintain already dials live members, and also failed ones while no home responds.
+		// Do not dial the seed, because maintain already dials live members, and also failed ones while no home
+		// responds.
 		return h.awaitKnownSeed(ctx, seed)
 	}
 	n.mu.Lock()

@@ -65,8 +65,8 @@ func (pr *presence) followLocked(hc *homeConn) *wire.Follow {
 		case !isFed(r, n.key) || r.Status == roster.Left:
 			// The record is in no digest, so the home assumes nothing about it.
 		case r.Alive() || n.homes.wasLastAliveLocked(r.Key) && r.CertificateErr == nil:
-			// A node that appears failed only because this leaf had no home counts as alive, so the home need not
-			// resend it.
+			// Claim a node as alive even if it was marked as failed when this leaf lost its homes, so that the home
+			// need not resend it.
 			hc.claimed[r.Key] = r
 		default:
 			follow.Failed = append(follow.Failed, r.Instance)
@@ -173,7 +173,7 @@ func (pr *presence) handleEntry(hc *homeConn, entry wire.Entry) {
 	if !n.table.Get(r.Key).Alive() {
 		delete(hc.reportsAlive, r.Key)
 	}
-	n.demand.pruneNamesLocked(r.Name) // the leaf may have left the group for which it was tracked
+	n.demand.pruneNamesLocked(r.Name) // the leaf may no longer match any selector
 }
 
 // applyAgeLocked updates a departed node's record with the time at which it went down, and whether it has been
@@ -199,7 +199,7 @@ func (pr *presence) applyAgeLocked(hc *homeConn, entry wire.Entry, known *roster
 	pr.node.storeLocked(&dated)
 }
 
-// forgetLocked drops all reports about an instance that is no longer tracked. Node.mu is held.
+// forgetLocked drops all reports about an instance that was removed from the table. Node.mu is held.
 func (pr *presence) forgetLocked(key string) {
 	for _, hc := range pr.conns {
 		delete(hc.reportsAlive, key)
@@ -264,7 +264,8 @@ func (pr *presence) applyEntryAsLeafLocked(hc *homeConn, r *roster.Record, entry
 		pr.applyReportLocked(r.WithHomeList(list))
 	case pr.isReportedAliveLocked(r.Key):
 		// Another home still reports the node as alive.
-		if r.Home { // that report may come from r itself, so check that the homes respond
+		// If r is a home, that report may be its own, so check that the homes still respond.
+		if r.Home {
 			n.homes.checkLocked()
 		}
 		return
@@ -275,7 +276,6 @@ func (pr *presence) applyEntryAsLeafLocked(hc *homeConn, r *roster.Record, entry
 		// The node changed its record and then failed, and this leaf missed both.
 		n.storeLocked(r.With(roster.Failed).Inherit(known))
 	default:
-		// This is the usual failure: no home reports the node as alive any more.
 		pr.failUnheardLocked(r.Key)
 	}
 	if now := n.table.Get(r.Key); now != nil && now.Leaf && !slices.Equal(now.HomeList.Homes, list.Homes) {
@@ -508,8 +508,8 @@ const (
 	// returnTime is how long after an instance's last direct traffic the node still expects it to return soon.
 	returnTime = time.Minute
 
-	// neighborCheckSpacing is the minimum check interval per instance that listenFor monitors. It spreads out the
-	// handshakes in a large site.
+	// neighborCheckSpacing is multiplied by the number of instances that listenFor monitors to give the minimum
+	// interval between checks of each. It spreads out the handshakes in a large site.
 	neighborCheckSpacing = 100 * time.Millisecond
 )
 
@@ -521,8 +521,8 @@ func (pr *presence) failUnheardLocked(key string) {
 	cutOff := n.selfLocked().Leaf && !n.homes.isOnlineLocked()
 	switch {
 	case !r.Alive() || !pr.reliesOnHomesLocked(r) || pr.listening[key] != nil:
-		// The instance is already down, or memberlist or listenFor now determines its liveness.
-	// Fail an observer immediately, and also a member that a responsive home has already checked.
+		// The instance is already down, or memberlist or listenFor determines its liveness. The next case fails an
+		// observer immediately, and also a member whose failure a responsive home has confirmed.
 	case r.Observer || !r.Leaf && !cutOff:
 		n.storeLocked(r.With(roster.Failed))
 	default:
@@ -542,8 +542,8 @@ func (pr *presence) stopListeningLocked(key string) {
 }
 
 // listenFor determines r's liveness from direct traffic until stopListeningLocked is called. cutOff means that this
-// node has no responsive home. Otherwise, to keep crash detection fast, the first check does not dial r and counts only
-// traffic from the grace period.
+// node has no responsive home. To detect a crash quickly, the first check counts only traffic from the grace period,
+// and dials r only if cutOff is set.
 func (pr *presence) listenFor(ctx context.Context, r *roster.Record, cutOff bool) {
 	n := pr.node
 	isNeighbour := func() bool { return r.Leaf && n.isLeaf() && n.dialer.IsNeighbor(ctx, r) }
