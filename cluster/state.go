@@ -210,7 +210,8 @@ type sharing struct {
 	*share.Sharer
 	node *Node
 
-	falseMatches sync.Map // maps a stateAt to the member's filter that wrongly matched the state
+	// falseMatches records false positives of members' Bloom filters of shared states. It maps a stateAt to the filter.
+	falseMatches sync.Map
 
 	mu      sync.Mutex
 	joins   int  // number of joins in progress
@@ -245,7 +246,7 @@ func (s *sharing) beginJoin() (end func()) {
 	return s.endJoin
 }
 
-// beginRetry is like beginJoin for a background retry round. It affects only the first round after seeds were added.
+// beginRetry is like beginJoin for a background retry round, but has no effect unless there are untried seeds.
 func (s *sharing) beginRetry() (end func()) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -264,7 +265,6 @@ func (s *sharing) endJoin() {
 	s.node.view.noteChange()
 }
 
-// setUntried sets whether states must wait for the next background retry round before they count as synced.
 func (s *sharing) setUntried(untried bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -314,7 +314,8 @@ func (s *sharing) IdleDelay(least time.Duration) time.Duration {
 
 func (s *sharing) Changed() <-chan struct{} { return s.node.view.nextChange() }
 
-// IsJoining must read Hidden first, because a join is counted before it clears Hidden.
+// IsJoining reports whether state cannot count as synced yet. It must read Hidden before joins, because a join
+// increments joins before it clears Hidden.
 func (s *sharing) IsJoining(state string) bool {
 	if s.node.transport.Hidden.Load() {
 		return true
@@ -358,7 +359,7 @@ func (s *sharing) HasLeft(peer share.Peer) bool {
 	return r != nil && r.Status == roster.Left
 }
 
-// peerOf may verify a certificate, so n.mu is not held.
+// peerOf may verify a certificate, so call it without n.mu.
 func (s *sharing) peerOf(r *roster.Record, state string) share.Peer {
 	peer := share.Peer{Name: r.Name, Instance: r.Instance, Epoch: r.Epoch, Leaf: r.Leaf, SavesPower: s.node.homeServer.leafSavesPower(r), Writes: true}
 	if id := s.node.identity; id != nil && !share.IsReserved(state) {
@@ -368,7 +369,6 @@ func (s *sharing) peerOf(r *roster.Record, state string) share.Peer {
 	return peer
 }
 
-// writeKind is the policy keyword for writing a shared state.
 const writeKind = "write"
 
 func (s *sharing) SendPacket(to wire.Instance, msg []byte) {
@@ -401,7 +401,7 @@ func (s *sharing) Dial(ctx context.Context, to share.Peer) (share.Conn, error) {
 		return share.Conn{}, fmt.Errorf("%s responded at the peer's address", conn.Peer)
 	}
 	conn.Peer = r.Name
-	_ = conn.Control.Write(wire.FrameShare, nil) // the first read reports any failure
+	_ = conn.Control.Write(wire.FrameShare, nil) // a failure here also fails the first read
 	return conn, nil
 }
 

@@ -9,18 +9,18 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 )
 
-// A leaf with Config.LeavesOnDemand normally exchanges a shared state only with the members that may write it. It
-// tracks the other leaves that share the state only if there is no such member. An owned map always tracks them,
-// because its keys belong to live nodes; see openMap.
+// A leaf with Config.LeavesOnDemand normally exchanges a shared state only with the members that may write it. Only if
+// there is no such member does it ask its homes for the other leaves that share the state. An owned map always asks for
+// them, because its keys belong to live nodes; see openMap.
 
-// writerRestartTime is how long a synced state waits for a member to return before it falls back to other leaves. In
-// a large fleet, tracking those leaves costs far more than the delay.
+// writerRestartTime is how long a leaf waits for a member that may write a state to return, before it syncs with other
+// leaves instead. In a large fleet, fetching their records costs far more than the delay.
 const writerRestartTime = time.Minute
 
 func holdersOf(state string) wire.Selector { return wire.Selector{Kind: wire.SelectState, Text: state} }
 
-// needHolders starts tracking the leaves that share a state. It skips that if a member that may write the state is
-// alive, or has been down for less than timeout. It reports whether all the nodes that this node needs are known.
+// needHolders asks the homes for the leaves that share a state, unless a member that may write the state is alive or
+// has been down for less than timeout. It reports whether this node knows all the peers that it needs for the state.
 func (s *sharing) needHolders(state string, timeout time.Duration) (known bool) {
 	n := s.node
 	holders := holdersOf(state)
@@ -35,7 +35,7 @@ func (s *sharing) needHolders(state string, timeout time.Duration) (known bool) 
 	defer n.mu.RUnlock()
 	switch {
 	case n.selfLocked().Leaf && !n.presence.hasListLocked():
-		return true // track nothing yet, because without a home all members appear to be down
+		return true // request nothing yet, because without a home all members appear to be down
 	case hasWriter:
 		return !n.demand.isAwaitedLocked(holders)
 	}
