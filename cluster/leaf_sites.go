@@ -25,7 +25,7 @@ type sites struct {
 	// These fields are used on a member.
 	siteOf   map[string]uint64 // by the leaf's name
 	leavesAt map[uint64]map[string]struct{}
-	sweepAt  int // size of siteOf that triggers the removal of unlisted names
+	sweepAt  int // size of siteOf that triggers sweepLocked
 
 	// These fields are used on a home.
 	readers map[uint64]map[*client]struct{} // by site, the leaves that receive its list
@@ -111,8 +111,9 @@ func (s *sites) homeFrame(hc *homeConn, kind byte, body []byte) error {
 	return nil
 }
 
-// trackLocked makes this leaf track the named neighbors, and releases the others. A released selector stays active for
-// a while, so an incomplete list from a home that has just started does no harm. Node.mu is held.
+// trackLocked subscribes this leaf to the records of the named neighbors, and releases the selectors of all others. A
+// released selector stays active for a while, so an incomplete list from a home that has just started does no harm.
+// Node.mu is held.
 func (s *sites) trackLocked(names []string) {
 	for name, release := range s.neighbors {
 		if !slices.Contains(names, name) {
@@ -176,7 +177,7 @@ func (s *sites) notifyWatchersLocked(name string) {
 	}
 }
 
-// clientDroppedLocked keeps the leaf's site, since the leaf may only be asleep. Node.mu is held.
+// clientDroppedLocked stops sending updates to c. A leaf stays in siteOf, since it may only be asleep. Node.mu is held.
 func (s *sites) clientDroppedLocked(c *client) {
 	removeFrom(s.readers, s.reading[c], c)
 	delete(s.reading, c)
@@ -203,10 +204,11 @@ func (s *sites) moveLocked(site wire.Site) {
 	}
 }
 
-// sweepLocked forgets the leaves that are no longer listed. Node.mu is held.
+// sweepLocked forgets the sites of leaves that are no longer in the table. Node.mu is held.
 func (s *sites) sweepLocked() {
 	s.sweepAt = 2*len(s.siteOf) + wire.MaxNeighbors
-	connected := make(map[string]bool) // keep these too, because a new leaf reports its site before it is listed
+	// Keep connected leaves too, because a new leaf reports its site before its record is in the table.
+	connected := make(map[string]bool)
 	for c := range s.reading {
 		connected[c.record.Name] = true
 	}
@@ -217,7 +219,8 @@ func (s *sites) sweepLocked() {
 	}
 }
 
-// noteChangeLocked schedules a new list for a site's leaves after one has arrived or departed. Node.mu is held.
+// noteChangeLocked schedules a new neighbor list for a site's leaves after a leaf has joined or left the site. Node.mu
+// is held.
 func (s *sites) noteChangeLocked(site uint64) {
 	if len(s.leavesAt[site]) > wire.MaxNeighbors+1 {
 		return // the site is too large, so its list stays empty
