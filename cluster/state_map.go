@@ -217,8 +217,9 @@ func (m *Map[V]) WatchPrefix(ctx context.Context, prefix string) iter.Seq[Change
 	}
 }
 
-// lockKey serializes local writes to a key. Unlike with a mutex, the holder may block even under simulated time.
+// lockKey serializes local writes to a key. It avoids a mutex, because waiting for one would stall simulated time in
+// tests.
 func (m *Map[V]) lockKey(key string) (unlock func()) {
-	release, _ := m.writing.Acquire(context.Background(), key, 1) // cannot fail, because there is no deadline and no holder reports an error
+	release, _ := m.writing.Acquire(context.Background(), key, 1) // cannot fail, because the context is never cancelled and release gets no error
 	return func() { release(nil) }
 }

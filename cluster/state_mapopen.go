@@ -68,7 +68,7 @@ const (
 	agedExtension  = "aged"
 )
 
-// headroom is the part of share.MaxMerged that a map with options reserves for snapshot data other than entries.
+// headroom is the part of share.MaxMerged that an owned or expiring map reserves for its snapshot's overhead.
 const headroom = 1 << 20
 
 // makeReplica creates the replica and loads its file. It returns the value for share.Traits.Kind.
@@ -191,8 +191,8 @@ func (m *openMap) write(verb string, apply func() ([]byte, error)) error {
 
 func (m *openMap) close() error {
 	if owned, ok := m.replica.(*lww.Owned); ok {
-		// Tell peers directly that this node's keys are gone. Gossip is slower, and shows no change if the map is
-		// reopened immediately.
+		// Tell peers directly that this node's keys are gone. They would otherwise learn it from this node's gossiped
+		// record, which is slower and does not change if the map is reopened immediately.
 		_ = m.shared.state.Write(func() ([]byte, error) { return owned.Release(), nil })
 	}
 	again := m.shared.closed.Load()

@@ -31,13 +31,13 @@ type Stats struct {
 	LogDropped    uint64 // log lines dropped because Config.Logger was too slow or the node had stopped
 	EventsDropped uint64 // events dropped because a reader was too slow
 
-	GossipSent     uint64 // messages from this node that were accepted
+	GossipSent     uint64 // gossip messages from this node that were accepted for sending
 	GossipRelayed  uint64 // messages from other nodes that were accepted for relaying
 	GossipAlone    uint64 // messages accepted while no other member was alive
 	GossipBusy     uint64 // messages from this node that were rejected with ErrGossipBusy
 	GossipDropped  uint64 // messages dropped before their last transmission, or before a member or leaf had them
 	GossipQueued   int    // messages being transmitted
-	GossipReceived uint64 // messages passed to the consumer, including reliable ones
+	GossipReceived uint64 // messages passed to the consumer (see Node.AttachGossip), including reliable ones
 
 	InboundDropped uint64 // messages dropped because the consumer was too slow
 	InboundIgnored uint64 // messages that arrived while no consumer was attached
