@@ -157,9 +157,9 @@ func (c *catalog) sendAnswer(to *roster.Record, q codec.ServiceQuery, stream boo
 	switch {
 	case err != nil:
 		// The answer could not be encoded or signed, which is counted below.
-	// Allow half of the peer's timeout for connecting. The other half is for sending, and is scaled by the answer's
-	// size.
 	case stream:
+		// Allow half of the peer's timeout for connecting. The other half is for sending, and is scaled by the
+		// answer's size.
 		half := 2 * c.answerTime(to)
 		ctx, cancel := context.WithTimeout(n.ctx, half+half*time.Duration(len(msg))/codec.MaxServiceSet)
 		defer cancel()

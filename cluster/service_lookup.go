@@ -189,7 +189,8 @@ func (n *Node) WaitForNode(ctx context.Context, node string, services ...string)
 		case <-changed:
 		case <-ctx.Done():
 			err = n.withSuggestions(missing)
-			return fmt.Errorf("cluster: wait for %s: %w: %s%.0w", node, context.Cause(ctx), missing.Reason(), err) // %.0w wraps err without printing it
+			// %.0w wraps err without printing it.
+			return fmt.Errorf("cluster: wait for %s: %w: %s%.0w", node, context.Cause(ctx), missing.Reason(), err)
 		}
 	}
 }
