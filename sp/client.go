@@ -20,8 +20,8 @@ type client struct {
 	pipe  *pipe
 
 	done chan struct{}
-	gone atomic.Bool    // set just before done is closed
-	wg   sync.WaitGroup // the goroutines that serve the connection
+	gone atomic.Bool // set just before done is closed
+	wg   sync.WaitGroup
 }
 
 func dial(ctx context.Context, url string, info wire.Protocol, maxHeader int, cfg Config) (*client, error) {

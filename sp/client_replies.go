@@ -59,7 +59,7 @@ func (r *RequestConn) readAsCaller(c *pendingCall, ctx context.Context) bool {
 		switch {
 		case err == nil:
 		case errors.Is(err, stream.ErrInterrupted):
-			in.Resume() // the next iteration checks why the read was interrupted
+			in.Resume()
 		default:
 			r.c.pipe.abort(err)
 			r.passToken()

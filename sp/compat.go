@@ -32,7 +32,7 @@ type Tunnel struct {
 	Peer, Node string // the peer's authenticated name and its node; see Inbound
 
 	closing  await.Once
-	endGuard func()      // stops the goroutine that watches the peer's certificate, and waits for it
+	endGuard func()
 	stripped atomic.Bool // see Strip
 	release  func()      // releases the listener's connection slot, or stops the dialer's tcp.Watch
 }
