@@ -33,7 +33,7 @@ type listener struct {
 
 	hooked *hookListener // nil until Socket.Mangos needs it; guarded by Socket.mu
 
-	ctx                   context.Context // canceled by close
+	ctx                   context.Context
 	cancel                context.CancelCauseFunc
 	accepting, handshakes sync.WaitGroup
 }

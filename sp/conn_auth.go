@@ -34,7 +34,7 @@ type peerInfo struct {
 	tls          *tls.ConnectionState // nil without TLS
 	handshakeRTT time.Duration        // time between the two SP headers; 0 if unknown
 
-	tunnel    bool      // the dialer wants a Tunnel
+	tunnel    bool
 	headerDue time.Time // deadline for the listener's SP header; zero if it has arrived; see Overlay.Early
 
 	succeeds []byte    // the ID of the connection that this accepted connection replaces
@@ -42,7 +42,6 @@ type peerInfo struct {
 	renewBy  time.Time // when to retire the connection even if it has no replacement
 }
 
-// An unidentified error wraps the reason why Config.Identify or Config.Identity rejected a peer.
 type unidentified struct{ err error }
 
 func (e *unidentified) Error() string   { return "peer rejected: " + e.err.Error() }

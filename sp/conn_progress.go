@@ -61,7 +61,7 @@ const samplePeriod = 500 * time.Millisecond
 
 // sampler extends the deadlines of requests that have Exchange.Patience set. RequestConn.mu guards it.
 type sampler struct {
-	timer   *time.Timer // created on first use
+	timer   *time.Timer
 	running bool
 	last    sample
 }
