@@ -24,10 +24,10 @@ type following struct {
 	after   string // if not empty, connect only to nodes with a higher name
 	ctx     context.Context
 	end     context.CancelCauseFunc
-	warning *time.Timer // logs a warning if the name still has no provider
-	listed  bool        // the Directory has yielded the providers at least once; guarded by Socket.mu
+	warning *time.Timer
+	listed  bool // the Directory has yielded the providers at least once; guarded by Socket.mu
 
-	inCluster bool // dir is backed by a cluster node
+	inCluster bool
 }
 
 // Follow connects in the background to all current and future providers of name; see [ServiceName].

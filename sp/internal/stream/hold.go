@@ -21,7 +21,7 @@ func Hold(conn net.Conn, permit *gate.Permit) {
 // hold lets a Reader or Writer wait for the permit. The zero value never blocks.
 type hold struct {
 	permit  *gate.Permit
-	closing chan struct{} // closed when the connection is closed
+	closing chan struct{}
 }
 
 func (h hold) awaitPermit(interrupts <-chan struct{}) error {
@@ -40,7 +40,6 @@ func (h hold) awaitPermit(interrupts <-chan struct{}) error {
 	}
 }
 
-// release blocks until the permit is valid, so that the data already read can be used.
 func (r *Reader) release() error {
 	r.held = true
 	for {

@@ -8,7 +8,7 @@ const memoryStep = 64 << 10
 
 // queueLimit tracks how many bytes a Writer may queue. Writer.mu guards it.
 type queueLimit struct {
-	limit   int // the hard limit
+	limit   int
 	allowed int // the current limit; with a budget, memoryStep plus the bytes charged to account
 	account budget.Account
 }

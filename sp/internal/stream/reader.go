@@ -31,12 +31,12 @@ type Reader struct {
 
 	inPlace     int // the largest message that is returned in chunk
 	chunk       *Chunk
-	scratch     *Chunk    // reply buffer for a handler whose request is in chunk
-	r, w        int       // chunk[r:w] holds the unconsumed data
-	large       *body     // buffer of the last large message
-	want        int       // size of the large message being read, or 0
-	have        int       // bytes of that message read so far
-	wasLarge    bool      // the previous message was large
+	scratch     *Chunk // reply buffer for a handler whose request is in chunk
+	r, w        int    // chunk[r:w] holds the unconsumed data
+	large       *body
+	want        int // size of the large message being read, or 0
+	have        int // bytes of that message read so far
+	wasLarge    bool
 	midway      bool      // part of a message has been read
 	since       int       // bytes of the current message received since the stall deadline was set
 	due         time.Time // the stall deadline; zero if not set
