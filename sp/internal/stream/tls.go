@@ -155,17 +155,17 @@ func (c *tlsConn) Close() error {
 // underTLS is the transport that crypto/tls reads from and writes to.
 type underTLS struct {
 	net.Conn
-	ended    atomic.Bool     // EOF was read, with or without close_notify
-	broken   atomic.Bool     // a write has failed
-	unread   atomic.Bool     // a write has failed with errUnread
-	writing  atomic.Int32    // number of writes in progress
-	mayBlock atomic.Bool     // writing close_notify may block
-	held     ciphertext      // encrypted data that has not been written yet
-	sealed   bool            // a sealer handles the writes
-	raw      syscall.RawConn // the sealer's raw connection
+	ended    atomic.Bool // EOF was read, with or without close_notify
+	broken   atomic.Bool
+	unread   atomic.Bool
+	writing  atomic.Int32 // number of writes in progress
+	mayBlock atomic.Bool  // writing close_notify may block
+	held     ciphertext
+	sealed   bool // a sealer handles the writes
+	raw      syscall.RawConn
 
 	// Only the reading goroutine uses these fields; see tlsConn.readInto.
-	nonblocking  bool // reads must not block
+	nonblocking  bool
 	bufferedOnly bool // reads return EAGAIN without a system call
 	fd           int
 	got          int // bytes read from the socket during this readInto

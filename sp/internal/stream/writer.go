@@ -82,7 +82,7 @@ type Writer struct {
 	tailWarm     int   // bytes of tail that warmTailLocked has prefetched
 	tailLast     int64 // absolute index (including popped) of the last segment that uses tail, or -1
 	popped       int64 // total number of segments removed
-	callErr      error // error from a system call
+	callErr      error
 	err          error
 	isShut       bool
 	claims       queue.Queue[int]    // senders waiting for queue space
