@@ -177,7 +177,7 @@ type foreignConn struct {
 	pp              mangos.ProtocolPipe
 	local, remote   net.Addr
 	tls             *tls.ConnectionState
-	finished        atomic.Bool   // CloseWrite was called
+	finished        atomic.Bool
 	arrived, passed atomic.Uint64 // messages received from the transport, and those that Read has completely consumed
 
 	partial []byte // the incomplete frame being written

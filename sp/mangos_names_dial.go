@@ -31,7 +31,7 @@ type namesDialer struct {
 
 	// These fields are set only for a dialer that a followedName created.
 	root      *namesDialer
-	firstPipe *namedPipe // the pipe for the first call to Dial
+	firstPipe *namedPipe
 }
 
 // Dial is called by mangos' core. Every call after the first runs in the background and may block.
@@ -134,7 +134,7 @@ type followedName struct {
 	ctx    context.Context // canceled when the socket is closed
 	cancel context.CancelFunc
 	wg     sync.WaitGroup
-	idle   chan *namedPipe // idle dialers receive pipes from here
+	idle   chan *namedPipe
 	one    chan struct{}   // limits a pair socket to one connection; nil for other protocols
 	first  chan *namedPipe // passes the first pipe to root's waiting Dial, or nil if no provider was reached; buffered
 
