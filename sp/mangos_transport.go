@@ -245,9 +245,9 @@ const (
 
 type options struct {
 	sock    mangos.Socket
-	secure  bool                     // TLS is required
-	names   *names                   // set if the address is a service name; TLS is then used if it is configured
-	active  atomic.Pointer[listener] // set by Listen
+	secure  bool   // TLS is required
+	names   *names // set if the address is a service name; TLS is then used if it is configured
+	active  atomic.Pointer[listener]
 	onClose func()
 	stats   counters
 

@@ -23,8 +23,8 @@ type Source struct{ from *origin }
 // freed.
 type origin struct {
 	name  string
-	link  atomic.Pointer[link]  // nil once the link has closed
-	cause atomic.Pointer[error] // why the link closed
+	link  atomic.Pointer[link] // nil once the link has closed
+	cause atomic.Pointer[error]
 }
 
 func newOrigin(l *link) *origin {
