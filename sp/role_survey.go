@@ -26,7 +26,7 @@ type Surveyor struct {
 	*Socket
 
 	lastID  atomic.Uint32
-	surveys sync.Map // maps IDs to the running *Survey values
+	surveys sync.Map
 }
 
 // ErrNoAnswer means that a respondent was sent the question but had not answered when the survey finished.
