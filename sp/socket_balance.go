@@ -46,12 +46,12 @@ type rotation struct {
 	next     int                  // index at which the next search starts
 	waiters  queue.Queue[waiting] // waiting callers, in ticket order
 	tickets  uint64               // number of tickets issued; a ticket is a caller's position in waiters
-	isClosed bool                 // callers are rejected
-	held     int                  // number of closed connections that have yet to requeue their messages; callers wait until it is 0
-	holds    uint64               // total number of calls to hold
-	requeued [][]byte             // unwritten messages from closed connections; sent before new ones
-	total    int                  // a Requester's total load, including that of removed connections
-	quiet    await.Notifier       // notified when a load becomes 0, or requeuing makes progress
+	isClosed bool
+	held     int // number of closed connections that have yet to requeue their messages; callers wait until it is 0
+	holds    uint64
+	requeued [][]byte       // unwritten messages from closed connections; sent before new ones
+	total    int            // a Requester's total load, including that of removed connections
+	quiet    await.Notifier // notified when a load becomes 0, or requeuing makes progress
 	closing  await.Notifier
 }
 

@@ -217,7 +217,7 @@ func (l *link) takeOver(turn uint64) {
 	l.in.Split()
 	l.s.wg.Go(l.runReader) // start it before the old goroutine can exit, so that Close always has one to wait for
 	l.taking.Unlock()
-	l.out.Flush() // sends the replies that are already finished
+	l.out.Flush()
 }
 
 // admit waits until a request of the given size may be handled in a separate goroutine. If the socket starts shutting

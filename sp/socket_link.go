@@ -38,8 +38,8 @@ type link struct {
 	// or a peer could accumulate running handlers by reconnecting.
 	freeSlot func()
 
-	session atomic.Value // see Inbound.Session
-	retired atomic.Bool  // no new messages are sent on the link
+	session atomic.Value
+	retired atomic.Bool // no new messages are sent on the link
 
 	skipped       atomic.Uint64 // messages that were skipped because the send queue was full
 	unsentCounted bool          // the unwritten messages have been counted or saved; guarded by Socket.mu
@@ -74,8 +74,8 @@ type reading struct {
 	readAt  time.Time // when the current request was read
 	header  []byte    // header of the request that is passed to Overlay.Intake
 	pulling bool      // a Puller's handler is running
-	taken   bool      // set by Inbound.Take
-	tail    []byte    // set by Inbound.Attach
+	taken   bool
+	tail    []byte
 }
 
 // runReader is the reading goroutine. It calls role.read, which returns true when there is nothing more to read, or
@@ -110,7 +110,6 @@ func (l *link) runReader() {
 	returned = true
 }
 
-// end closes the link and releases its resources after the last message has been read.
 func (l *link) end() {
 	close(l.read)
 	var departed sync.WaitGroup
