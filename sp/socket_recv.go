@@ -22,8 +22,8 @@ type inbox struct {
 	ready    chan struct{} // wakes one waiting receiver
 
 	mu      sync.Mutex
-	active  []*lane                // the non-empty per-peer queues, served round-robin
-	next    int                    // index into active
+	active  []*lane // the non-empty per-peer queues, served round-robin
+	next    int
 	waiting int                    // number of blocked receivers
 	spare   []received             // a large empty slice, for reuse by any peer's queue
 	wanted  func(body []byte) bool // if not nil, rechecks messages that were accepted before a filter changed

@@ -16,7 +16,6 @@ import (
 	"github.com/parley-mesh/parley/codec"
 )
 
-// These are the schemes of TCP addresses as users write them.
 const (
 	schemeTCP    = "tcp"
 	schemeTLSTCP = "tls+tcp"

@@ -47,7 +47,7 @@ type startRoute struct {
 // connection uses it.
 type intake struct {
 	routes [maxCallRoutes]*startRoute
-	added  int // total number of routes added
+	added  int
 	env    codec.Envelope
 	msg    Message
 }
