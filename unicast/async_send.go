@@ -260,7 +260,6 @@ func (c *Call) sendLocked(now time.Duration) bool {
 	return true
 }
 
-// leaveCarrier releases the relay accounting and the bulk link that sendLocked acquired.
 func (c *Call) leaveCarrier() {
 	if c.carrier.Spliced {
 		c.carrier.LeaveRelay(len(c.env.Body))

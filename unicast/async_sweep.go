@@ -67,7 +67,6 @@ func (u *asyncCalls) removeLocked(c *Call) {
 	}
 	c.stage = idle
 	if u.first == nil && u.m.ctx.Err() != nil {
-		// After Close, run exits once the last call is removed.
 		u.signal()
 	}
 }
