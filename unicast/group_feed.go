@@ -110,7 +110,7 @@ func (f *Feed) pull(a jobs.Attempt) {
 type Claim struct {
 	feed     *Feed
 	attempt  jobs.Attempt
-	bound    bool  // attempt has been passed to jobs.Feed.Bind
+	bound    bool
 	position uint8 // the job's position in the start order; see codec.Job.Place
 	spec     Job
 	finished bool
