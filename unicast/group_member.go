@@ -21,7 +21,7 @@ func isJob(env *codec.Envelope) bool { return env.Extras.Job.Group != "" }
 type runningJob struct {
 	group     string
 	roundTrip time.Duration // measured by the sender
-	slots     *jobs.Slots   // the job holds one of these slots
+	slots     *jobs.Slots
 }
 
 type jobKey struct{}

@@ -87,7 +87,6 @@ func (g *groups) openStream(ctx context.Context, group, topic string) (s *Stream
 			hopeless = hopeless && !r.unreachable && !errors.Is(failure, ErrBusy)
 		}
 		if hopeless {
-			// Each member has rejected the stream for a reason that a retry would not change.
 			return nil, failure
 		}
 		if !backoff.Sleep(c.ctx) {

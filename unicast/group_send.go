@@ -196,7 +196,6 @@ func (g *groups) tryMembers(c *callState, env *codec.Envelope, spec *Job, q *job
 			// The job has waited too long, and would also start too late on another member.
 			return nil, afterUnknown(unknown, failure)
 		case failure.Outcome == Unknown:
-			// Fail over only if the job is Idempotent and its member is unreachable.
 			if loss != resendOnce || !r.unreachable || c.ctx.Err() != nil {
 				return nil, failure
 			}

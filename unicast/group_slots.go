@@ -96,7 +96,6 @@ func (s *Slots) unwrap() *jobs.Slots {
 	return &s.state
 }
 
-// heldSlot is the slot held by a job while its handler runs.
 type heldSlot struct {
 	slots          *jobs.Slots // nil if there is no limit
 	count          *groupCounters
