@@ -73,7 +73,6 @@ func noListener(topic string) error {
 	return fmt.Errorf("%w on topic %q", ErrNoListener, topic)
 }
 
-// noRouteError is the ErrNoListener that a Mux returns.
 type noRouteError struct {
 	error
 	topic    string

@@ -38,7 +38,7 @@ func isTooLate(slots *jobs.Slots, env *codec.Envelope) bool {
 // callContext is the context of a received call. It provides the caller's deadline to the queues inside the Handler.
 type callContext struct {
 	wait.Lazy
-	roundTrip time.Duration // round-trip time to the caller
+	roundTrip time.Duration
 	neverShed bool
 }
 

@@ -27,8 +27,8 @@ type pushOrder struct {
 
 	mu       sync.Mutex
 	lanes    lru.Map[instanceKey, *lane] // the newest lane of each sending instance
-	added    int                         // total number of instances added to lanes
-	reopened bool                        // an earlier Messenger of this instance may have received pushes
+	added    int
+	reopened bool // an earlier Messenger of this instance may have received pushes
 }
 
 // orderedSenders is the minimum number of lanes that the cache retains.
@@ -82,7 +82,6 @@ func (o *pushOrder) confirmation(env *codec.Envelope) []byte {
 // the push is a duplicate or arrived too late, and the caller must drop it. beginPush does any counting of such pushes.
 func (o *pushOrder) beginPush(ctx context.Context, conn *inboundConn, env *codec.Envelope, in *sp.Inbound) bool {
 	if !conn.lane.carries(env) {
-		// This is the sender's first push on the connection.
 		conn.lane = o.admitLane(ctx, newLane(env, in, conn.start))
 	}
 	switch {
@@ -282,7 +281,6 @@ func (l *lane) handOver(ctx context.Context, next *lane) {
 	last, since := l.state.Load(), time.Now()
 	for ctx.Err() == nil {
 		if state := l.state.Load(); state != last || state&laneBusy != 0 {
-			// The old connection is still delivering, so restart the timeout.
 			last, since = state, time.Now()
 		}
 		isRepeated := l.isContinuedBy(next) && next.start.First <= l.passed()
@@ -290,7 +288,6 @@ func (l *lane) handOver(ctx context.Context, next *lane) {
 			l.closeFor(next)
 		}
 		if l.state.Load()&(laneClosed|laneBusy) == laneClosed || l.hasEnded() {
-			// No push from l is being handled, and none can start.
 			break
 		}
 		select {
