@@ -227,7 +227,6 @@ func (m *Messenger) receiveCall(ctx context.Context, conn *inboundConn, in *sp.I
 		if r.Status == noReply {
 			return nil
 		}
-		// Only the goroutine that reads the connection may change its routes.
 		if r.Status == codec.StatusOK && in.IsInline() {
 			m.addCallRoute(conn, &env, in, rules)
 		}
@@ -362,8 +361,8 @@ type inboundConn struct {
 	// Only the goroutine that reads the connection uses these fields. If a slow handler causes another goroutine to
 	// take over reading, that goroutine runs no call inline until the handler has returned.
 	calls       []*knownRoute
-	run         once.Run      // the call that is being handled inline
-	contexts    []callContext // preallocated contexts for the next calls
+	run         once.Run // the call that is being handled inline
+	contexts    []callContext
 	pushes      []*knownRoute // routes for short frames, by topic index
 	lane        *lane
 	start       series.Start
@@ -372,7 +371,7 @@ type inboundConn struct {
 	fullFrames  uint64 // number of other pushes received
 	block       []byte // shared memory for copies of small bodies
 
-	intake *intake // allocated on first use
+	intake *intake
 }
 
 func inboundConnOf(in *sp.Inbound) *inboundConn {

@@ -116,7 +116,6 @@ func (m *Messenger) handleKeyed(e *execution, env *codec.Envelope, in *sp.Inboun
 		defer func() {
 			a := once.Answer{Status: s, Text: text, Body: body}
 			if e.lent {
-				// The reply may alias the connection's buffer.
 				a.Body = copied(body)
 			}
 			m.keys.Finish(first, a)
@@ -186,7 +185,6 @@ func (m *Messenger) cancelOrphans() {
 			m.quiet.Info("canceling handlers whose sender is gone", slog.String("peer", from))
 		}
 		if busy {
-			// Handlers are still running, so check again even if no new one starts.
 			m.watchSenders()
 		}
 		await.Sleep(m.ctx, time.Second)

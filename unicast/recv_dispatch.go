@@ -112,7 +112,6 @@ func handleWithin(ctx context.Context, h Handler, limit time.Duration, msg Messa
 	limited.LimitWait(msg.Expires, ErrExpired)
 	reply, err := h.Handle(limited, msg)
 	if cause, ok := context.Cause(limited).(*timeout.Error); ok && errors.Is(err, context.DeadlineExceeded) {
-		// Report which timeout expired.
 		return nil, cause
 	}
 	return reply, limited.Explain(err)
