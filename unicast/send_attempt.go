@@ -217,7 +217,7 @@ func (m *Messenger) notAnswered(ctx context.Context, l *peer.Link, begun time.Ti
 	text := err
 	// A link that was closed normally reports context.Canceled, which adds no information.
 	if cause := l.Err(); cause != nil && cause != context.Canceled && ctx.Err() == nil && !errors.Is(err, cause) {
-		text = fmt.Errorf("%w: %w", cause, err) // cause is why the connection closed
+		text = fmt.Errorf("%w: %w", cause, err)
 	}
 	f := final
 	switch {
