@@ -24,10 +24,10 @@ type callOptions struct {
 	expires     time.Time // when ttl expires
 	extras      codec.Extras
 	node        *string // set by ReportNode; may be nil
-	owner       string  // the key passed to Owner
+	owner       string
 	owned       bool
-	job         *Job   // see Dispatch
-	claim       *Claim // see Claim.Send
+	job         *Job
+	claim       *Claim
 	trace       Trace
 }
 

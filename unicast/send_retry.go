@@ -37,7 +37,7 @@ const (
 
 type retry struct {
 	attempts            int
-	backoffs            int // number of backoff delays so far
+	backoffs            int
 	hasRetried          bool
 	addressed           bool      // the message has been assigned an ID
 	instance            uint64    // the receiving instance for which the ID is valid
@@ -223,7 +223,7 @@ func (m *Messenger) delayRetry(c *callState, node string, f retryClass, until ti
 	case f == absent:
 		// A retry cannot succeed until the Directory changes.
 		if beforeErr == nil {
-			return nil // the node has already returned
+			return nil
 		}
 		delay = time.Until(until)
 	case !r.hasRetried && (f == notSent || f == lost):
