@@ -66,14 +66,14 @@ type Stream struct {
 	progress await.Notifier  // notified when out changes
 	arrived  await.Notifier  // notified when in changes
 	reset    codec.StreamAck // the reset sent by this side; zero if this side has not aborted the stream
-	handling bool            // the stream's handler is running
-	holders  int             // goroutines that keep the stream in set; see holdLocked
-	caller   string          // for an accepted stream, the sp.Inbound.Peer of the opener's latest connection
-	group    string          // the group through which the stream was opened, or ""
+	handling bool
+	holders  int    // goroutines that keep the stream in set; see holdLocked
+	caller   string // for an accepted stream, the sp.Inbound.Peer of the opener's latest connection
+	group    string // the group through which the stream was opened, or ""
 
 	// These fields hold the state of the send loop, the goroutine that sends the stream's frames. It sends them over a
 	// carrier, which is usually a Pipeline.
-	sendLoopStarted bool        // the send loop has been started
+	sendLoopStarted bool
 	update          *flow.Chunk // the frame without data that is in flight, or nil
 	checkDue        bool        // a frame must be sent, even without data, to obtain an acknowledgment
 	congested       bool        // the carrier's window is full, so new data need not wake the send loop
