@@ -81,9 +81,9 @@ type pollCarrier struct {
 	required   bool // the opener has announced that it cannot be dialed
 
 	mu      sync.Mutex
-	fetches uint64        // the sequence number of the latest fetch
-	first   chan struct{} // closed when the first fetch arrives
-	ended   bool          // fetching has stopped, because this node has its own connection to the opener
+	fetches uint64 // the sequence number of the latest fetch
+	first   chan struct{}
+	ended   bool // fetching has stopped, because this node has its own connection to the opener
 	changed await.Notifier
 
 	frame     []byte // the unacknowledged frame, which may or may not have been fetched

@@ -71,7 +71,6 @@ func (r *route) open(ctx context.Context) error {
 	case s.poll.required:
 		r.carrier = s.poll
 	case r.dialed != nil:
-		// A dial has succeeded while the opener was fetching.
 		s.poll.end()
 		r.carrier, r.dialed = r.dialed, nil
 	default:

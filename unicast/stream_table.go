@@ -35,8 +35,8 @@ const (
 // A Stream's lock is acquired before mu.
 type streams struct {
 	m         *Messenger
-	handling  atomic.Int64 // number of running handlers
-	accepting sync.Mutex   // ensures that duplicate open frames create only one Stream
+	handling  atomic.Int64
+	accepting sync.Mutex // ensures that duplicate open frames create only one Stream
 	// messageMemory is the memory for messages that are too large for their window. Each message claims its full size
 	// at once, so claims cannot deadlock.
 	messageMemory *await.ByteSemaphore
@@ -52,7 +52,7 @@ type streams struct {
 	owners   fairlimit.Limiter // limits live streams per address, which unlike a name cannot be forged
 	granted  int               // total size of all windows, in bytes
 	grown    int               // the part of granted that exceeds the initial windows
-	watching bool              // the watch goroutine is running
+	watching bool
 	ended    lru.Map[streamKey, *codec.StreamAck]
 }
 
@@ -62,7 +62,7 @@ var trusted = netip.MustParsePrefix("::/0")
 type streamPeer struct {
 	streams  int
 	endpoint codec.Endpoint // the node's last known endpoint
-	probing  bool           // a probe is running
+	probing  bool
 }
 
 func (x *streams) init(m *Messenger) {
