@@ -73,7 +73,8 @@ func (x *publisher) usesRendezvousLocked() bool {
 	return !view.HasHomes || view.HasOldMembers || !view.IsLeaf && !x.node.IsObserver()
 }
 
-// isSelectiveLocked reports whether p should notify this node only of the changes that match its topics.
+// isSelectiveLocked reports whether p should notify this node only of subscription changes that match the topics that
+// this node has published on.
 func (x *publisher) isSelectiveLocked(p *peer) bool {
 	return p.isDeclared && !x.usesRendezvousLocked() && !x.node.IsObserver()
 }
@@ -212,8 +213,8 @@ func (x *publisher) updateViewLocked() (hasChanged bool) {
 	case !x.usesRendezvousLocked():
 		x.relied = nil
 	case !usedRendezvous:
-		// This node has stopped relying on the directory. Refetch from every peer, which asks the peer to report all
-		// changes from now on.
+		// This node has stopped relying on the directory to report subscribers. Refetch every peer's subscriptions,
+		// because the new fetch also asks the peer to report all changes, not only those that match this node's topics.
 		x.started = false
 		for _, p := range x.peers {
 			x.expireLocked(p)
@@ -222,8 +223,8 @@ func (x *publisher) updateViewLocked() (hasChanged bool) {
 	return d.view != before
 }
 
-// noteSubscriberLocked adds a subscriber that the directory has reported, and fetches its interest if this node does
-// not have the given revision yet.
+// noteSubscriberLocked adds a subscriber that the directory has reported, and fetches its subscriptions unless this
+// node already has the given revision of them.
 func (x *publisher) noteSubscriberLocked(i instance, revision uint64) {
 	p := x.peerLocked(i)
 	if p == nil {
@@ -273,8 +274,8 @@ func (x *publisher) hastenFetchLocked(p *peer) {
 	}
 }
 
-// markMaybeStaleLocked records that p may subscribe to one of this node's topics even though its fetched interest
-// does not match.
+// markMaybeStaleLocked records that p may subscribe to one of this node's topics even though none of its cached
+// patterns matches.
 func (x *publisher) markMaybeStaleLocked(p *peer) {
 	p.maybeStale = true
 	x.inheritHeldLocked(p)
