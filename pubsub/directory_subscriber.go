@@ -11,8 +11,9 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// In a cluster with leaves, a subscriber declares its patterns to the topic directory, and asks it for the publishers
-// that match each change. Publishing leaves are notified only of those changes.
+// In a cluster with leaves, a subscriber declares (registers) its patterns with the topic directory. After each
+// subscription change, it asks the directory which publishers have matching topics. A publishing leaf is notified only
+// of the changes that match its topics.
 
 // publisherSearch tracks a subscriber's queries to the topic directory. interest.mu guards it.
 type publisherSearch struct {
@@ -156,8 +157,8 @@ func (x *interest) notifyMatchesLocked(result wiring.TopicResult, revision uint6
 		}
 	}
 	if result.Lease > 0 {
-		// An observer may be using a cached list of subscribers that omits this node. Revision 0 makes every Known call
-		// wait for that lease to expire.
+		// An observer may be using a cached list of subscribers that omits this node. Record its lease under revision
+		// 0, which precedes every subscription, so that every Known call waits for the lease to expire.
 		x.addLeaseLocked(0, min(result.Lease, maxLease))
 	}
 }
@@ -185,7 +186,8 @@ func (x *interest) pendingSearch(request uint64) (names []string, progress <-cha
 	return lackingNames(x.search.lacking), x.progress.Next()
 }
 
-// needsIntroduction reports whether some publishers can be found only through the rendezvous nodes.
+// needsIntroduction reports whether this node must call the rendezvous nodes, because the topic directory may not know
+// every publisher.
 func (x *interest) needsIntroduction() bool {
 	view := x.deps.directory.View()
 	return !view.IsLeaf || !view.HasHomes || view.HasOldNodes
@@ -213,8 +215,8 @@ func (x *interest) findAllPublishers(ctx context.Context, subscriber instance) (
 	if !view.HasHomes || view.IsLeaf {
 		return wiring.TopicResult{}, nil
 	}
-	// Wait until the subscribing leaf's advertisement of Service has arrived, because future publishers discover the
-	// leaf through it.
+	// Return an error, so that the subscribing leaf retries, until this node has received the leaf's advertisement of
+	// Service. Future publishers discover the leaf through that advertisement.
 	if m, ok := x.node.Member(subscriber.name); !ok || m.Leaf {
 		if offer, err := x.node.Lookup(subscriber.name, Service); err != nil || offer.Instance != subscriber.id {
 			return wiring.TopicResult{}, notListed(subscriber)

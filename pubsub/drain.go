@@ -108,8 +108,8 @@ func awaitClosed(ctx context.Context, subs ...*Subscription) bool {
 	return true
 }
 
-// abortSubscriptions closes withdrawn subscriptions, and waits up to grace for their handlers to return. It returns a
-// *DrainError if any subscription had unfinished work.
+// abortSubscriptions closes subscriptions that are already unsubscribed, and waits up to grace for their handlers to
+// return. It returns a *DrainError if any subscription had unfinished work.
 func abortSubscriptions(cause error, grace time.Duration, subs ...*Subscription) error {
 	handlers := make([]int, len(subs))
 	for i, s := range subs {
@@ -119,7 +119,9 @@ func abortSubscriptions(cause error, grace time.Duration, subs ...*Subscription)
 	defer cancel()
 	awaitClosed(ctx, subs...)
 
-	e := &DrainError{Err: cmp.Or(cause, ErrClosed)} // cause is nil if Subscription.Drain aborted the subscription
+	// Topics.Drain passes a nil cause if it did not time out, but a separate Subscription.Drain may still have aborted
+	// a subscription.
+	e := &DrainError{Err: cmp.Or(cause, ErrClosed)}
 	for i, s := range subs {
 		messages, isUpperBound := s.countUnhandled()
 		if handlers[i]+messages == 0 {
