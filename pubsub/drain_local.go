@@ -28,8 +28,8 @@ func (x *localDrain) settle(ctx context.Context) {
 	if x.round(ctx) {
 		return
 	}
-	// The work that predates the shutdown is done, but it created more. Wait for that with only half of the remaining
-	// time, so that the queues can still be emptied if handlers publish forever.
+	// The handlers that were busy when the shutdown began have finished, but more work has appeared. Spend at most half
+	// of the remaining time on it, so that the queues can still be emptied if handlers publish forever.
 	ctx, cancel := await.Share(ctx, 0.5)
 	defer cancel()
 	for range maxRounds - 1 {

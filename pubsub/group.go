@@ -99,7 +99,7 @@ func (x *publisher) queueJobLocked(g *groupRoute, j *groupJob, isFull bool) erro
 
 func (x *publisher) registerLocked(q *groupQueue, j *groupJob) {
 	if q.unfinished.Len() == 0 {
-		// Invalidate the digest, because it is not updated while the queue is empty.
+		// The subscription digest is not updated while the queue is empty, so mark it as unknown.
 		q.interest = 0
 	}
 	j.queue, j.number = q, x.nextNumberLocked()
@@ -136,7 +136,7 @@ func (x *publisher) withdrawJob(j *groupJob) {
 	defer x.mu.Unlock()
 	switch {
 	case j.waiting == nil:
-		// The job has finished, or it is in flight and the same context cancels its call.
+		// The job has finished or is in flight. In the latter case, j.ctx cancels the call.
 	case x.ctx.Err() != nil:
 		x.abandonLocked(j, ErrClosed)
 	default:
@@ -170,8 +170,8 @@ func (x *publisher) pull(b *groupBacklog, claim *unicast.Claim) {
 		failure.Op = "publish"
 	}
 	handled := failure == nil || failure.Outcome == unicast.Handled
-	// If the drop count may not have arrived, send it again with the next job. That includes a failed count-only job,
-	// which older releases reject.
+	// If the member may not have received the drop count, send the count again with the next job. Older releases reject
+	// a job that carries only the count, so any failure of such a job requires a resend.
 	if !handled || j.notice && failure != nil {
 		q.unreported += missed
 	}
@@ -280,7 +280,7 @@ func (x *publisher) finishJobLocked(j *groupJob) {
 		close(j.done)
 	}
 	x.queueNoticeLocked(q)
-	if wasOldest { // Flush waits only for the oldest job, so other jobs need not wake it
+	if wasOldest { // Flush checks only the oldest unfinished job
 		x.progress.Notify()
 	}
 }

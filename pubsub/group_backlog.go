@@ -121,7 +121,8 @@ func (x *publisher) placeLocked(j *groupJob) {
 		return
 	}
 	if j.done != nil && j.ctx.Err() != nil && j.failure != nil {
-		x.dropJobLocked(j) // the job was cancelled while in flight, when withdrawJob could not remove it
+		// Publish was cancelled while the job was in flight, so withdrawJob could not remove the job. Do not retry it.
+		x.dropJobLocked(j)
 		return
 	}
 	g := x.routeLocked(j.topic).group(j.queue.name)
@@ -326,8 +327,8 @@ func (q *groupQueue) fullest() (bytes int) {
 	return bytes
 }
 
-// backlogOf returns the backlog that a message of size bytes would join if Publish does not wait for it, or nil if
-// there is none. q may be nil.
+// backlogOf returns the existing backlog that a message of size bytes would join, or nil. It ignores the backlogs of
+// jobs that Publish waits for. q may be nil.
 func (q *groupQueue) backlogOf(g *groupRoute, h *codec.TopicHead, size int) *groupBacklog {
 	if q == nil {
 		return nil
