@@ -14,7 +14,7 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// groupEntryLocked returns the most specific entry of group for topic, or nil. x.mu is held.
+// groupEntryLocked returns the entry of group whose pattern matches topic most specifically, or nil. x.mu is held.
 func (x *subscriber) groupEntryLocked(group, topic string) (best *entry) {
 	for e := range x.index.Matching(topic) {
 		if group != "" && e.group == group && (best == nil || pattern.Compare(e.pattern, best.pattern) < 0) {

@@ -13,8 +13,8 @@ import (
 )
 
 const (
-	// An observer cannot be notified, so it caches fetched interest for a limited time (a lease), and Known waits for
-	// the lease to expire. An observer on a high-latency link requests more than minLease.
+	// An observer cannot be notified of changes, so it caches a node's subscriptions for a limited time (a lease), and
+	// Known waits for the lease to expire. An observer on a high-latency link requests more than minLease.
 	minLease = time.Second
 	maxLease = 10 * time.Second
 
@@ -178,7 +178,8 @@ func (x *interest) serveFetch(from instance, c codec.TopicCall) ([]byte, error) 
 		in.Extended = true
 		in.Since, in.Selectors = x.changesSinceLocked(c.Number &^ fetchesSelectively)
 	} else {
-		// This is a first fetch, a census, or a fetch by an older release. Number selects the format of the reply.
+		// This is a first fetch, a query by Census, or a fetch by an older release. c.Number selects the reply's
+		// format.
 		in.Extended = c.Number == codec.TopicFetchExtended
 		in.Selectors = x.addedSinceLocked(0)
 		c.Newcomers = c.Number != codec.TopicFetchPlain

@@ -47,7 +47,7 @@ func (t *Topics) censusOf(ctx context.Context, node, topic string) (entries []ce
 	return entries
 }
 
-// selectorsOf returns the interest of a node. It sends TopicLease, which every release supports and which does not
+// selectorsOf returns the subscriptions of a node. It sends TopicLease, which every release supports and which does not
 // register this node as a publisher.
 func (t *Topics) selectorsOf(ctx context.Context, node string) ([]codec.TopicSelector, error) {
 	if node == t.node.Name() && !t.node.IsObserver() {

@@ -55,7 +55,7 @@ func (p *peer) subscribesTo(topic string, revision uint64) bool {
 	return false
 }
 
-// expireLocked refetches the interest of p regardless of its revision, and makes Publish wait for the result.
+// expireLocked refetches p's subscriptions even if they seem current, and makes Publish wait for the result.
 func (x *publisher) expireLocked(p *peer) {
 	p.expired = true
 	x.markLackingLocked(p)
@@ -75,8 +75,8 @@ func (x *publisher) startFetchingLocked(p *peer) {
 	}
 }
 
-// renewLeasesLocked refetches any interest whose lease is about to expire, so that an observer that publishes
-// regularly never waits.
+// renewLeasesLocked refetches an observer's cached subscriptions before their leases expire, so that an observer that
+// publishes regularly never waits.
 func (x *publisher) renewLeasesLocked() {
 	x.renewSearchLocked()
 	now := time.Now()
@@ -85,7 +85,7 @@ func (x *publisher) renewLeasesLocked() {
 		switch {
 		case now.Before(p.renewAt):
 		case now.Before(p.leaseEnd):
-			// The lease is in its second half. Publish keeps using it during the renewal.
+			// The lease is in its second half. Renew it without blocking Publish.
 			p.renewing = !renewalRuns
 			x.startFetchingLocked(p)
 		case renewalRuns:
@@ -115,12 +115,12 @@ func (x *publisher) interestWaitLocked(began time.Time) (pause time.Duration) {
 	return pause
 }
 
-// exemptSilentPeersLocked stops Publish from waiting for unresponsive peers that are not known to subscribe, once other
-// sources would have revealed any subscriber that they know of. Otherwise one unreachable member would make every
-// receipt incomplete. The fetches from those peers continue.
+// exemptSilentPeersLocked stops Publish from waiting for unresponsive peers that are not known to subscribe. Otherwise
+// one unreachable member would make every receipt incomplete. A peer is exempted only after gossip or the rendezvous
+// nodes should have identified it as a subscriber. The fetch from the peer continues.
 func (x *publisher) exemptSilentPeersLocked() {
-	// If only one peer is unresponsive, there is no need to wait for gossip. Each subscriber contacts two rendezvous
-	// nodes before Known returns, so at least one responsive node has reported that subscriber.
+	// A single unresponsive peer can be exempted without waiting for gossip. A subscriber contacts two rendezvous nodes
+	// before Known returns, so if the peer had subscribed, another node would have reported it.
 	isAlone := len(x.lacking) == 1 && len(x.peers) > 1
 	for p, since := range x.lacking {
 		if p.offers || len(p.selectors) > 0 || p.presence != alive || p.instance == x.self() {
@@ -157,8 +157,8 @@ func (x *publisher) endExemptionLocked(p *peer) {
 	}
 }
 
-// announce records that instance i has reached revision, and starts a fetch. It returns nil if this node does not
-// publish to i.
+// announce records that the subscriptions of i have reached revision, and starts fetching them. It returns nil if this
+// node does not publish to i.
 func (x *publisher) announce(i instance, revision uint64) *peer {
 	x.mu.Lock()
 	defer x.mu.Unlock()
@@ -190,13 +190,13 @@ func (x *publisher) serveNotify(ctx context.Context, from instance, revision uin
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	if x.members == nil {
-		return nil // the first Publish will fetch the interest
+		return nil // the first Publish will fetch the subscriptions
 	}
 	for p != nil && p.presence != left && ctx.Err() == nil && !x.draining.Load() {
 		if p.presence == alive && p.have >= revision {
 			return nil
 		}
-		x.awaitLocked(ctx, 100*time.Millisecond) // poll, because setting draining does not signal progress
+		x.awaitLocked(ctx, 100*time.Millisecond) // poll, because a change to x.draining does not signal x.progress
 	}
 	return unicast.ErrBusy
 }
@@ -228,13 +228,14 @@ func (x *publisher) fetch(p *peer) {
 	p.fetching = false
 }
 
-// fetchOnceLocked fetches and installs the interest of p. It releases x.mu during the call.
+// fetchOnceLocked fetches and caches p's subscriptions. It releases x.mu during the call.
 func (x *publisher) fetchOnceLocked(p *peer) error {
 	c, lease := x.fetchCallLocked(p)
 	wasExpired, wanted, had := p.expired, p.want, p.have
 	// Clear the reasons for this fetch, because the reply will include every change announced so far.
 	p.expired, p.renewing, p.want = false, false, 0
-	p.nextLeaseEnd = time.Now().Add(lease) // conservative, because the peer starts the lease later
+	// The peer starts the lease when the call arrives, so this estimate of its expiry is safely early.
+	p.nextLeaseEnd = time.Now().Add(lease)
 	x.stats.Fetches++
 
 	x.mu.Unlock()
@@ -244,7 +245,7 @@ func (x *publisher) fetchOnceLocked(p *peer) error {
 	leaseEnd := p.nextLeaseEnd
 	p.nextLeaseEnd = time.Time{}
 	if err == nil && p.presence != alive {
-		// The peer failed or left during the call. Its interest is refetched if it returns.
+		// The peer failed or left during the call. Its subscriptions are refetched if it returns.
 		err = errPeerGone
 	}
 	if err == nil && p.maybeStale && p.want > in.Revision && in.Revision != 0 {
@@ -281,8 +282,8 @@ func (x *publisher) fetchCallLocked(p *peer) (c codec.TopicCall, lease time.Dura
 		c.Op = codec.TopicLease
 		lease = minLease
 	}
-	// Ask p for its list of new subscribers only if this node may have missed some. While this node is registered with
-	// p, new subscribers notify it directly.
+	// Ask p, a possible rendezvous node, for its list of new subscribers only if this node may have missed some. While
+	// this node is registered with p, new subscribers learn of it from p and notify it directly.
 	withNewcomers := p.expired || p.have == 0 || lease > 0
 	switch {
 	case p.extended || p.isDeclared:
@@ -335,8 +336,8 @@ func (x *publisher) installLocked(p *peer, in codec.TopicInterest) error {
 		// The rendezvous node's list of new subscribers was truncated, so any member may be a subscriber.
 		x.addPeersLocked(unicast.ServiceRep)
 	} else if in.Newcomers.Unsteady && had == 0 {
-		// Do not rely on p's list of subscribers. They may not regard p as a rendezvous node yet, and so may not have
-		// called it.
+		// p's list of new subscribers may be incomplete, because subscribers may not regard p as a rendezvous node yet.
+		// Do not rely on p.
 		x.relied = slices.DeleteFunc(x.relied, func(w *peer) bool { return w == p })
 	}
 
