@@ -44,7 +44,8 @@ func (s *Subscription) Known(ctx context.Context) error {
 	defer cancel(nil)
 	defer context.AfterFunc(s.ctx, func() { cancel(ErrClosed) })()
 
-	// Poll as well, because nothing signals that a lease has expired or a publisher has failed.
+	// Poll in addition to waiting for progress, because nothing signals that a lease has expired or a publisher has
+	// failed.
 	poll := await.Backoff{Min: 15 * time.Millisecond, Max: 120 * time.Millisecond}
 	request := x.requestFor(s)
 	for s.ctx.Err() == nil {
@@ -93,8 +94,8 @@ func (x *interest) watcherLocked(publisher instance) *watcher {
 	return cmp.Or(x.watchers[publisher], x.selective[publisher])
 }
 
-// watchLocked registers a publisher, or changes the kind of an existing registration. It fails if the publisher is
-// not admitted. x.mu is held.
+// watchLocked registers a publisher for notifications, or changes which notifications it receives. It fails if admit
+// rejects the publisher. x.mu is held.
 func (x *interest) watchLocked(publisher instance, kind watchKind) (*watcher, error) {
 	w := x.watcherLocked(publisher)
 	if w == nil {

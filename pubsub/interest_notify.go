@@ -80,7 +80,8 @@ func (w *watcher) noteFetchLocked() {
 
 // awaitFirstContact limits concurrent notifications to leaves that have never confirmed a revision. The homes already
 // tell such leaves to connect to this node, and a notification would open a second, competing connection. Once w has
-// fetched, the call stops waiting for a slot, so that unresponsive leaves holding the slots cannot delay w.
+// fetched this node's subscriptions, it no longer needs a slot, so unresponsive leaves that occupy the slots cannot
+// delay w.
 //
 // The limit does not apply in a large fleet with few pending notifications. Leaves there delay their first fetch, and
 // the notification is what cancels that delay.
@@ -106,8 +107,9 @@ func (x *interest) awaitFirstContact(w *watcher) (release func()) {
 	return func() {}
 }
 
-// startFirstContact returns the function that releases a newly acquired slot. A slow notification suggests that this
-// node is overloaded, so in that case the release is delayed by slowContactPause.
+// startFirstContact times a notification that has acquired a slot in x.firstContacts, and returns the function that
+// releases the slot. A slow notification suggests that this node is overloaded, so its slot is released only after
+// slowContactPause.
 func (x *interest) startFirstContact(w *watcher) (release func()) {
 	begun := time.Now()
 	return func() {

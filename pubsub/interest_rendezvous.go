@@ -16,12 +16,12 @@ import (
 )
 
 // Gossip tells publishers which members subscribe, but a subscriber cannot know when the gossip has reached all of
-// them. Publishers and new subscribers therefore call the same few members, the rendezvous nodes. Whichever of a
-// publisher and a subscriber calls later learns of the other. A node that cannot rely on the rendezvous nodes calls all
-// members instead.
+// them. Publishers and new subscribers therefore call the same few members, the rendezvous nodes, which tell each
+// caller about the earlier callers of the other kind. A node that cannot rely on the rendezvous nodes calls all members
+// instead.
 //
-// Leaves are never rendezvous nodes, because they may sleep and older releases do not list them. A leaf that uses the
-// topic directory needs the rendezvous nodes only while the cluster has older nodes.
+// Leaves are never rendezvous nodes, because they may sleep and are missing from the member lists of older releases. A
+// leaf that uses the topic directory needs the rendezvous nodes only while some node cannot use the directory.
 
 const (
 	rendezvousPerRank = 3
@@ -50,9 +50,10 @@ func hashOf(name string) uint64 { return uint64(crc32.ChecksumIEEE([]byte(name))
 // rendezvousNodes returns the live rendezvous nodes, and whether each is steady, which means that all nodes should
 // agree on its role. A node that has just joined or has just replaced another rendezvous node is not steady.
 //
-// A node cannot tell how long the members that it found on joining have been in the cluster, so each rendezvous node
-// also reports whether it considers itself steady. A newly joined node does not, unless it is among the oldest members.
-// Without that exception, a new cluster would have no steady nodes, and every node would call every other.
+// A node cannot tell how long the members that preceded it have been in the cluster, so each rendezvous node also
+// reports whether it considers itself steady. A node that has just joined considers itself steady only if it is among
+// the oldest members. That exception gives a new cluster some steady nodes; otherwise every node would call every
+// other.
 func (t *Topics) rendezvousNodes() (steady map[instance]bool) {
 	type ranked struct {
 		*cluster.Member
@@ -165,7 +166,8 @@ func (x *interest) introduce(ctx context.Context) (missing []string) {
 		}
 	}
 
-	// A new node waits for all rendezvous nodes: in a new cluster, a publisher may know only one of them.
+	// A recently started node waits for all rendezvous nodes, not just a quorum, because a publisher in a new cluster
+	// may know only one of them.
 	isNew := time.Since(x.opened) < gossipTime+steadyTime
 	enough := func() bool {
 		reliable, _ := in.tally(steady)
@@ -178,8 +180,8 @@ func (x *interest) introduce(ctx context.Context) (missing []string) {
 		// A quorum has reported the publishers, so the unresponsive rendezvous nodes do not matter.
 		missing = nil
 	case reliable+open < quorum:
-		// Too few rendezvous nodes are reliable to form a quorum, so they may not know every publisher. Ask every
-		// member directly.
+		// Too few rendezvous nodes can return a complete list of publishers to form a quorum. Ask every member
+		// directly.
 		missing = x.introduceTo(ctx, x.instancesWith(unicast.ServiceRep), func() bool { return false })
 		missing = append(missing, x.watchUndeclaredLeaves(ctx)...)
 	}
@@ -260,8 +262,8 @@ func (x *interest) learnPublishers(ctx context.Context, member instance) (isReli
 		_, _ = x.watchLocked(instance{p.Name, p.ID}, allChanges) // watchLocked does any logging of a rejection
 	}
 	if answer.Leased > 0 {
-		// An observer may be using a cached list of subscribers that omits this node. Revision 0 makes every Known call
-		// wait for that lease to expire.
+		// An observer may be using a cached list of subscribers that omits this node. Record its lease under revision
+		// 0, which precedes every subscription, so that every Known call waits for the lease to expire.
 		x.addLeaseLocked(0, min(answer.Leased, maxLease))
 	}
 	return !answer.Publishers.Cut && !answer.Publishers.Unsteady, nil
@@ -297,8 +299,8 @@ func (x *interest) serveIntroduce(ctx context.Context, from instance, isDeclared
 	return answer.Append(nil, x.mail.MaxReserved()), nil
 }
 
-// listContactsLocked lists the contacts that may be alive, newest first. If the reply is truncated, the receiver falls
-// back to its own member list, which is most likely to lack the newest contacts. x.mu is held.
+// listContactsLocked lists the contacts that may be alive. The newest come first so that they survive truncation of the
+// reply: the receiver then falls back to its own member list, which is most likely to lack them. x.mu is held.
 func (x *interest) listContactsLocked(contacts []*contact) (t codec.TopicInstances) {
 	t.Unsteady = !x.rendezvousNodes()[x.self()]
 	slices.SortFunc(contacts, func(a, b *contact) int { return b.seen.Compare(a.seen) })
