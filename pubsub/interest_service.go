@@ -62,8 +62,8 @@ func (x *interest) keepOffer() {
 // withdrawOfferLocked withdraws Service. Future publishers will not discover this node, so the next subscription must
 // contact the rendezvous nodes again. The caller holds x.offering.
 func (x *interest) withdrawOfferLocked() {
-	// This does not block for long: all subscriptions are closing, so any Known call that holds x.introducing is about
-	// to return.
+	// This send does not block for long. Every subscription is closed or closing, so any Known call that holds
+	// x.introducing is about to return.
 	x.introducing <- struct{}{}
 	x.introduction = introduction{}
 	x.introducing.release()

@@ -89,7 +89,7 @@ func (c *peerCall) isValidJob() bool {
 	return r.Kind != codec.TopicReplay && r.Topic != "" && r.Count == 1
 }
 
-// A selector is one entry of a node's interest: a pattern and an optional group.
+// A selector describes a subscription to publishers: a pattern and an optional group.
 type selector struct{ pattern, group string }
 
 func (s selector) size() int { return codec.TopicSelector{Pattern: s.pattern, Group: s.group}.Size() }

@@ -23,8 +23,8 @@ func (t *Topics) self() instance { return instance{t.node.Name(), t.node.Instanc
 func (t *Topics) firstCallTime(node string) time.Duration {
 	const roundTrips = 5 // TCP, TLS, the SP protocol header, the call, and one to spare
 
-	// Assume this round-trip time until a TCP handshake has measured it. With the default Config.InterestWait added,
-	// the handshake may take 2 s.
+	// Assume this round-trip time until a TCP handshake has measured the real one. With the default
+	// Config.InterestWait, Publish then waits up to 2 s for the node.
 	const unknownRoundTrip = 200 * time.Millisecond
 	return roundTrips * cmp.Or(t.mail.RoundTrip(node), unknownRoundTrip)
 }
@@ -107,9 +107,9 @@ func (ids instancesByName) remove(i instance) {
 	}
 }
 
-// admit bounds the tables of publishers and subscribers. It returns an error if i may not be added to a table that has
-// size entries. Instances in the member list are always admitted. Other instance IDs are unverified, so only a few are
-// admitted per name.
+// admit limits the size of a table of publishers or subscribers, which currently has size entries. It returns an error
+// if i may not be added. Instances in the member list are always admitted. Other instance IDs are unverified, so only a
+// few are admitted per name.
 func (t *Topics) admit(size int, ids instancesByName, i instance) error {
 	const maxPerName = 4
 	switch {
