@@ -109,8 +109,8 @@ func (x *publisher) awaitPlanLocked(ctx context.Context, to *plan, h *codec.Topi
 			}
 			remaining := x.spaceWaitLocked(p, to.route)
 			if remaining <= 0 {
-				// The peer has stalled or is too far behind. Stop waiting, and use any remaining space, even if it is
-				// reserved for earlier waiters.
+				// The peer has stalled or is too far behind, so stop waiting. Drop its copy only if the queue is full,
+				// ignoring the space reserved for earlier waiters.
 				if !x.hasSpaceLocked(p, 0) {
 					to.fullPeers = append(to.fullPeers, p)
 				}
@@ -158,7 +158,8 @@ func (x *publisher) bytesAheadLocked(p *peer, w *waiter) (bytes int) {
 			break
 		}
 		if isIdle && len(other.queues) > 1 {
-			continue // reserving space for a waiter that is blocked elsewhere would leave p idle
+			// other is also blocked on another queue, so reserving space for it would leave p's queue empty.
+			continue
 		}
 		bytes += other.size
 	}
@@ -219,8 +220,8 @@ func (x *publisher) spaceWaitLocked(p *peer, route *route) time.Duration {
 	roundTrip := x.roundTripToLocked(p)
 	stall := stallTime + 3*roundTrip
 
-	// On a low-bandwidth link one batch can take many seconds, so any bytes transferred count as progress. The
-	// exception is while batches to p keep failing, because the bytes then belong to other traffic.
+	// On a low-bandwidth link one batch can take many seconds, so any bytes transferred count as progress. They do not
+	// count while batches to p keep failing, because the bytes then belong to other traffic.
 	if time.Since(p.lastProgress) > stall/2 && time.Since(p.progressRead) >= measureEvery && time.Now().After(p.failingUntil) {
 		p.progressRead = time.Now()
 		p.lastProgress = later(p.lastProgress, x.mail.LastProgressOf(p.name, protocol.TopicPubsub))
@@ -247,8 +248,9 @@ func (x *publisher) roundTripToLocked(p *peer) time.Duration {
 	return p.roundTrip
 }
 
-// anotherKeepsUpLocked reports whether waiting for the peer slow would delay another receiver on the route. Local
-// subscriptions do not count, because otherwise a low-bandwidth link would never apply backpressure.
+// anotherKeepsUpLocked reports whether a receiver on route other than slow is keeping up, and would be delayed if
+// Publish waited. Local subscriptions do not count, because otherwise a low-bandwidth link would never apply
+// backpressure.
 func (x *publisher) anotherKeepsUpLocked(slow *peer, route *route) bool {
 	isRemote := func(p *peer) bool { return p != slow && p.instance != x.self() }
 	for _, p := range route.peers {

@@ -35,8 +35,8 @@ func (t *Topics) Flush(ctx context.Context) error {
 	return nil
 }
 
-// extendFlushesLocked makes each Flush that is waiting for message number from also wait for everything that is queued
-// now.
+// extendFlushesLocked makes each blocked Flush whose wait includes the message numbered from also wait for all messages
+// queued so far.
 func (x *publisher) extendFlushesLocked(from uint64) {
 	for last := range x.flushes {
 		if *last >= from {

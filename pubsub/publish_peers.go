@@ -24,7 +24,8 @@ const (
 	// signals that a peer has failed to appear in that list within gossipTime.
 	reconcileInterval = gossipTime / 2
 
-	// If two checks are more than sleepTime apart, the process or machine is assumed to have been suspended.
+	// If two checks of the member list are more than sleepTime apart, the process or machine is assumed to have been
+	// suspended.
 	sleepTime = 3 * reconcileInterval
 )
 
@@ -144,8 +145,8 @@ func (x *publisher) syncMembersLocked() {
 	}
 }
 
-// addFailedSubscribersLocked adds the members that advertised Service when they failed, so that they can be told
-// later how many messages they missed. Failed leaves come from the topic directory instead.
+// addFailedSubscribersLocked adds as peers the failed members that had subscriptions, so that they can be told later
+// how many messages they missed. The topic directory reports failed leaves.
 func (x *publisher) addFailedSubscribersLocked() {
 	members := x.deps.gossipers
 	if x.declared.view.IsFlat {
@@ -268,7 +269,9 @@ func (x *publisher) findPeersLocked(live map[string]bool, departures bool) {
 			digest += hashOf(name)
 		}
 	}
-	if len(live) < smallCluster && !hasLeaves { // ask every member, unless that would contact leaves that have no subscriptions
+	// In a small cluster, fetch from every member. Skip this if there are leaves, to avoid contacting those without
+	// subscriptions.
+	if len(live) < smallCluster && !hasLeaves {
 		x.addPeersLocked(unicast.ServiceRep)
 		return
 	}
@@ -283,8 +286,8 @@ func (x *publisher) findPeersLocked(live map[string]bool, departures bool) {
 			steady = append(steady, p)
 		}
 	}
-	// Rely on the rendezvous nodes only for the subscribers that exist when this node first publishes. Later
-	// subscribers discover this node and notify it directly.
+	// Only the first set of rendezvous nodes has to reply, because it reports the subscribers that predate this node's
+	// first Publish. Later subscribers discover this node and notify it directly.
 	if !x.started {
 		x.started = true
 		x.relyOnLocked(steady)
@@ -297,8 +300,9 @@ func (x *publisher) addPeersLocked(service string) {
 	}
 }
 
-// relyOnLocked stores in x.relied the rendezvous nodes that have reported their new subscribers, or may still do so. If
-// they are fewer than a quorum, it fetches from all members instead.
+// relyOnLocked selects the rendezvous nodes from which this publisher learns of recent subscribers: those that have
+// replied or may still reply. If fewer than a quorum remain, the publisher fetches subscriptions from every member
+// instead.
 func (x *publisher) relyOnLocked(rendezvous []*peer) {
 	x.relied = slices.DeleteFunc(rendezvous, func(p *peer) bool { return p.have == 0 && (p.presence != alive || p.noTopics) })
 	if len(x.relied) < quorum {
@@ -307,7 +311,7 @@ func (x *publisher) relyOnLocked(rendezvous []*peer) {
 	}
 }
 
-// peerLocked returns the peer for i, adding it if necessary. It returns nil if i has left or is not admitted.
+// peerLocked returns the peer for i, adding it if necessary. It returns nil if i has left or admit rejects it.
 func (x *publisher) peerLocked(i instance) *peer {
 	if p := x.peers[i]; p != nil || x.closed {
 		return p
