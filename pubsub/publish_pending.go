@@ -24,13 +24,14 @@ const (
 	heldOverhead = 256
 )
 
-// heldMessages buffers the messages that were published while a peer's interest was unknown. It keeps up to
-// Config.QueueBytes for up to holdTime, or until the peer fails. Messages that it cannot keep are only counted.
+// heldMessages buffers the messages that were published while a peer's subscriptions were unknown, up to
+// Config.QueueBytes. The messages are dropped if the peer fails or holdTime runs out. Messages that do not fit or are
+// dropped are only counted.
 type heldMessages struct {
 	messages []*heldMessage // oldest first
 	since    time.Time      // when the oldest message was added
 	memory   budget.Account
-	// missed counts the later messages that were not buffered, by topic. Topics beyond maxGapTopics share the key "".
+	// missed counts, by topic, the messages that were not kept. Topics beyond maxGapTopics share the key "".
 	missed map[string]*missedMessages
 }
 
@@ -43,8 +44,8 @@ type heldMessage struct {
 	route  *route       // the route when the message was published
 	groups []string     // groups that have received the message or counted it as missed
 
-	// isCounted prevents Stats.Dropped from counting the message twice. It is set if the message has a known
-	// subscriber, for which any drop is counted. Dropping the message from declaredTopics.held then adds nothing.
+	// isCounted is set if a drop of the message would already be counted against a known subscriber. Dropping the
+	// message from declaredTopics.held then does not increment Stats.Dropped again.
 	isCounted bool
 }
 
@@ -142,8 +143,8 @@ func (x *publisher) dropUnconfirmedLocked() {
 
 func (p *peer) maySubscribe() bool { return p.offers || p.reported || len(p.selectors) > 0 }
 
-// holdLocked buffers a message for the peers in x.lacking whose patterns are unknown, and for any subscribers that the
-// topic directory has not reported yet.
+// holdLocked buffers a message for the peers whose subscriptions are still being fetched, and for any subscribers that
+// the topic directory has not reported yet.
 func (x *publisher) holdLocked(to *plan, h *codec.TopicHead, body []byte, kept *keptMessage) {
 	m := &heldMessage{number: x.nextNumberLocked(), head: *h, kept: kept, route: to.route, groups: to.groupNames}
 	m.isCounted = len(to.down)+len(to.downGroups) > 0
@@ -175,8 +176,8 @@ func (m *heldMessage) wasRoutedTo(p *peer) bool {
 	return slices.Contains(m.route.peers, p) || slices.Contains(m.route.down, p)
 }
 
-// inheritHeldLocked copies to p the messages that are buffered until the topic directory responds, because p may turn
-// out to subscribe to them.
+// inheritHeldLocked copies to p's buffer the messages that are waiting for the topic directory's response, because p
+// may turn out to subscribe to them.
 func (x *publisher) inheritHeldLocked(p *peer) {
 	if p.instance == x.self() {
 		return
@@ -234,7 +235,8 @@ func (x *publisher) releaseHeldLocked(p *peer) {
 	}
 	x.queueGapsLocked(p)
 	x.updateGroupsLocked() // queues the drop reports for groups
-	if len(messages) > 0 { // requeuing gave the messages higher numbers than a blocked Flush waits for
+	// The messages were queued under new, higher numbers, which a blocked Flush would not otherwise wait for.
+	if len(messages) > 0 {
 		x.extendFlushesLocked(messages[0].number)
 	}
 }
@@ -245,7 +247,8 @@ func (x *publisher) releaseToNodeLocked(p *peer, m *heldMessage) {
 		p.noteGap(m.head.Topic, 1)
 		x.stats.Dropped++
 	case m.kept != nil && len(m.kept.body) > 0 && !p.extended:
-		// The retained message will be replayed to this peer anyway, and older releases would deliver both copies.
+		// Skip the message. This peer runs an older release, which would deliver both this copy and the replay of the
+		// retained message that follows.
 	default:
 		_, _ = x.queueLocked(p, &m.head, m.body, m.kept, false) // a failure is recorded as a drop
 	}
@@ -264,8 +267,7 @@ func (x *publisher) releaseToGroupLocked(g *groupRoute, m *heldMessage) {
 
 func (x *publisher) reportMissedLocked(p *peer, topic string, m *missedMessages) {
 	if topic == "" {
-		// These messages were counted together because there were too many topics, so they cannot be matched against
-		// patterns.
+		// This count combines the topics beyond maxGapTopics, so it cannot be matched against p's patterns.
 		p.noteGap(topic, m.count)
 		return
 	}
