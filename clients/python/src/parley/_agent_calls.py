@@ -1,4 +1,4 @@
-"""Calls that the local agent answers itself, about maps, jobs and members."""
+"""Calls that the local agent answers itself, about maps, jobs, members and query audiences."""
 
 from __future__ import annotations
 

@@ -96,7 +96,6 @@ def checked_headers(headers: Mapping[str, str]) -> dict[str, str]:
 
 def message_options(headers: Mapping[str, str] | None, ttl: Seconds | None = None, key: Key | None = None, owner: Key | None = None,
                     **switches: bool) -> dict[str, Any]:
-    """Return the fields for the options that are set."""
     fields: dict[str, Any] = {}
     if headers:
         fields["headers"] = checked_headers(headers)

@@ -25,8 +25,6 @@ _BATCH_CHANGES = 256  # changes that a watch fetches per thread switch
 
 
 class _Owner(Protocol):
-    """The blocking client that created an object of this module."""
-
     _engines: Engines
 
 

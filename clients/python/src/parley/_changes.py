@@ -63,7 +63,6 @@ class Changes(MapOperation):
         return change
 
     def take(self) -> Change | None:
-        """Return the next queued change, or None."""
         while self._queue:
             fields, body = self._queue[0]
             if fields["type"] == "ready" and self.unconfirmed:  # these keys were deleted while the client was disconnected

@@ -349,7 +349,6 @@ class Client:
         return bool(self._receivers or self._map_operations)
 
     async def _wait_for_lasting_work(self) -> None:
-        """Wait for the background work to stop: listeners and held keys."""
         await _wait_for_end({receiver for receiver in self._receivers if isinstance(receiver, Listener)}, None)
         for hold in [operation for operation in self._map_operations if not isinstance(operation, Changes)]:
             await hold.ended.wait()

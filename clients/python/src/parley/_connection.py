@@ -62,7 +62,7 @@ class Connection:
         self._first_quiet_error: Error | None = None
         self._quiet_outcome = NOT_DELIVERED
         self._quiet_failures = 0
-        self._raised_quiet_error: Error | None = None  # the latest
+        self._raised_quiet_error: Error | None = None
         self.session: Session | None = None
         self.attachments: list[Attachment] = []
         self.node = ""
@@ -78,7 +78,6 @@ class Connection:
             require_loop(self._loop)
 
     async def open(self, wait: float) -> None:
-        """Connect, retrying for up to wait seconds while the agent is unreachable."""
         self._loop = asyncio.get_running_loop()
         deadline = self._loop.time() + wait
         dialer = Dialer(self, self._adopt, lambda error: error.code == UNREACHABLE and self._loop.time() < deadline)
@@ -422,7 +421,6 @@ if hasattr(os, "register_at_fork"):
 
 
 def _may_repeat(kind: str, more: dict[str, Any] | None, same_instance: bool) -> bool:
-    """Return whether it is safe to resend a call that may have been handled."""
     if not more:
         return False
     return "idempotent" in more or "key" in more and (same_instance or kind == "outbox")

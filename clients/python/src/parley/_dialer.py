@@ -30,7 +30,7 @@ class Dialer:
         self._adopt = adopt
         self._may_retry = may_retry
         self._tasks: list[asyncio.Task[None]] = []
-        self._errors: list[Error] = []  # the final error of each address
+        self._errors: list[Error] = []
         self._session: Session | None = None
 
     async def run(self, addresses: Sequence[Address]) -> Session:

@@ -75,7 +75,6 @@ class Engines:
         atexit.register(self._at_exit)
 
     def connect(self) -> None:
-        """Start the first engine, and wait for its connection."""
         engine = Engine(self.model, self._hub)
         self._by_process[this_process()] = engine
         try:

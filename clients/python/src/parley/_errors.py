@@ -151,7 +151,6 @@ def failure(code: str, what: str, outcome: str, reason: object) -> Error:
 
 
 def drop_outcome(error: Error) -> None:
-    """Remove the outcome from an error created by failure, including from its message."""
     error.message = error.message.replace(f" failed ({error.outcome}):", " failed:", 1)
     error.outcome = None
     error.args = (error.code, error.message, None)
@@ -176,7 +175,6 @@ def decode_published(p: dict[str, Any]) -> Published:
 
 
 def decode_failures(receipt: dict[str, Any]) -> dict[str, Error]:
-    """Return the error of each receiver that the receipt of a broadcast or publish reports as failed."""
     failures = {**receipt.get("unreached", {}), **receipt.get("failed", {})}
     return {name: Error(f.get("code", "internal"), f.get("error", ""), f.get("outcome")) for name, f in failures.items()}
 

@@ -32,7 +32,6 @@ def find_agent(name: str | None) -> tuple[str, str]:
 
 
 def permission_denied(path: str) -> Error:
-    """Return the error for a socket, or a directory of sockets, that this user may not use."""
     advice = "start the agent with --socket-group, and put its socket in a directory that this user can read"
     if group := _group_of(path):
         advice = f'it belongs to the group {group}: run "sudo usermod -aG {group} USER", then log in again or restart this service'
@@ -40,7 +39,6 @@ def permission_denied(path: str) -> Error:
 
 
 def _group_of(path: str) -> str | None:
-    """Return the group that may use a socket, if there is one."""
     import grp  # Windows lacks it
 
     try:

@@ -55,7 +55,6 @@ def parse_time(time: str) -> datetime:
 
 
 def options(**fields: Any) -> dict[str, Any]:
-    """Return the fields that are set."""
     return {name: value for name, value in fields.items() if value is not None and value is not False}
 
 
@@ -71,7 +70,6 @@ def _checked_head(kind: str, line: str) -> bytes:
 
 
 def frame(kind: str, /, **fields: Any) -> bytes:
-    """Return a frame without a body."""
     return _encode_head({"type": kind, **fields}) + b"\n"
 
 

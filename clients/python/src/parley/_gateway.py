@@ -22,8 +22,6 @@ _ACCEPT_SUFFIX = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11"  # RFC 6455, section 1.
 
 
 class Gateway:
-    """Dials the websocket of a gateway."""
-
     def __init__(self, url: str, token: Token | None, ssl: SSLContext | None) -> None:
         invalid = Error("usage", f"the url is {url!r}; expected a URL such as http://127.0.0.1:8080, or a list of URLs")
         try:
@@ -62,7 +60,6 @@ class Gateway:
         return error
 
     def certificate_error(self, exception: Exception | None) -> Error | None:
-        """Return the error for a TLS failure that a certificate caused, or None."""
         if problem := getattr(exception, "verify_message", None):
             advice = "for a private CA, pass ssl=ssl.create_default_context(cafile=...)"
             return Error("bad_certificate", f"the certificate of {self.host} was rejected: {problem}; {advice}")

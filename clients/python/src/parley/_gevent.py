@@ -27,7 +27,6 @@ def is_active() -> bool:
 
 
 def original(module: str, name: str) -> Any:
-    """Return the unpatched attribute of an imported module."""
     return _gevent().monkey.get_original(module, name) if is_active() else getattr(sys.modules[module], name)
 
 

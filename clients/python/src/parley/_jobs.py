@@ -56,7 +56,7 @@ class Job:
         self.id = text("the job's id", id)
         self._connection = connection
         self._node = node  # the node whose agent stores the job, if known
-        self._shared_outbox = shared_outbox  # the shared outbox that stores the job, if any
+        self._shared_outbox = shared_outbox
 
     def __repr__(self) -> str:
         return f"<Job {self.id}>"

@@ -48,6 +48,5 @@ class UsedKeys:
             self._uses.popitem(last=False)
 
     def used_elsewhere(self, key: str, scope: str) -> str | None:
-        """Return the scope in which the key was recently used, if that differs from scope."""
         used_at, when = self._uses.get(key, (scope, 0.0))
         return used_at if used_at != scope and monotonic() - when < _KEY_SECONDS else None

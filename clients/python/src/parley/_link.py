@@ -89,7 +89,6 @@ class Link(asyncio.BufferedProtocol):
             self.abort()
 
     def rejection(self) -> Error | None:
-        """Return the error for an HTTP response that refused the upgrade, or None."""
         if not self._response:
             return None
         head, _, body = self._response.partition(b"\r\n\r\n")

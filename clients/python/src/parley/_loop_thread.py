@@ -21,7 +21,7 @@ _T = TypeVar("_T")
 _FINISH_SECONDS = 0.1
 _INHERITED = "listeners, subscriptions, watches and held keys stay in the process that created them; create them after the fork"
 
-_forks = 0  # number of forks since this module was imported
+_forks = 0
 
 # A forked child keeps its parent's entries forever. If they were garbage collected, their tasks would modify the
 # parent's selector.
@@ -52,8 +52,6 @@ def inherited_error() -> Error:
 
 
 class _ThreadWaiter:
-    """Lets one thread wait for another."""
-
     def __init__(self) -> None:
         lock = _gevent.original("_thread", "allocate_lock")()
         lock.acquire()
@@ -70,8 +68,6 @@ class _Call(Generic[_T]):
 
 
 class LoopThread:
-    """An event loop that runs in a dedicated OS thread until stop is called."""
-
     def __init__(self, hub: _gevent.Hub | None) -> None:
         self._loop = PrivateLoop(hub or (_gevent.Hub() if _gevent.is_active() else None))
         self._process = this_process()
@@ -191,7 +187,6 @@ class LoopThread:
 
 
 async def _finish_tasks() -> None:
-    """Give pending calls a moment to return their errors, and then cancel the rest."""
     if tasks := asyncio.all_tasks() - {asyncio.current_task()}:
         _, pending = await asyncio.wait(tasks, timeout=_FINISH_SECONDS)
         for task in pending:

@@ -19,8 +19,6 @@ _FIRST_VERSION = 4  # the first protocol version with maps
 
 
 class MapAccess:
-    """Makes calls on one of the agent's maps."""
-
     def __init__(self, connection: Connection, name: str, timeout: float, wait: bool) -> None:
         if not 0 < timeout < math.inf:
             raise Error("usage", f"the timeout of a map is {timeout}, not a number of seconds above 0")

@@ -12,7 +12,7 @@ from ._messages import Message
 from ._session import FROZEN_SECONDS, PROBE_SECONDS, Frame, Session
 
 _RETRY_SECONDS = 0.25
-_TRANSIENT_CODES = (UNREACHABLE, "busy", "timeout")  # error codes that are worth a retry
+_TRANSIENT_CODES = (UNREACHABLE, "busy", "timeout")
 
 
 class Phase(enum.Enum):
@@ -40,7 +40,7 @@ class MapOperation:
         self._unrefused = 0  # attempts that the agent has not refused; each may have set a key temporarily
         self._retry: asyncio.TimerHandle | None = None
         self._expiry: asyncio.TimerHandle | None = None
-        self._last_error: Error | None = None  # error of the latest attempt
+        self._last_error: Error | None = None
         self._began = asyncio.Event()  # also set when the operation ends
         self.phase = Phase.WAITING
         self.ended = asyncio.Event()
@@ -138,7 +138,6 @@ class MapOperation:
                 self._access.connection.report(error)
 
     def _pause(self) -> None:
-        """Try again soon, or in the next session."""
         if self._is_call and self.phase is Phase.ATTACHED:
             self._expiry = self._loop.call_later(self._access.timeout, self._expire)
         session = self._session

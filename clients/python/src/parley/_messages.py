@@ -153,7 +153,6 @@ class Message(_Body):
 
 
 def received(head: Head, body: bytes) -> Message:
-    """Create a Message for a received frame, bypassing __init__."""
     message = _allocate(Message)
     message._head = head
     message.body = body

@@ -50,8 +50,6 @@ def require_loop(loop: asyncio.AbstractEventLoop) -> None:
 
 
 class Owner(Protocol):
-    """The callbacks of a Session."""
-
     def capacity_freed(self) -> None:
         """Called when the window has more capacity."""
 
@@ -66,8 +64,6 @@ class Owner(Protocol):
 
 
 class Receiver(Protocol):
-    """A listener or subscription, as a Session sees it."""
-
     def on_message(self, message: Message) -> None:
         """Called for each message."""
 
@@ -89,9 +85,9 @@ class Session:
         self.refusal: Error | None = None  # the agent's error for a frame that makes it close the session
         self.node = ""
         self.instance = ""
-        self.shared_outbox = ""  # identifies the agent's shared outbox, if any
+        self.shared_outbox = ""
         self.message_bytes = 0
-        self.version = 0  # the agent's protocol version
+        self.version = 0
 
         self._output: list[bytes] = []
         self._unprobed_bytes = 0
@@ -111,7 +107,6 @@ class Session:
         self._probed_at: float | None = None  # time of the unanswered probe; cleared by any input
 
     async def open(self, address: Address) -> None:
-        """Connect, and wait for the welcome."""
         self._link = await address.dial(self._read, self.end)
         try:
             self._link.write(_HELLO)
@@ -123,7 +118,6 @@ class Session:
             raise self._link.rejection() or Error(UNREACHABLE, f"the connection to {address} closed immediately: {self.ended.result()}")
 
     def end(self, reason: str) -> None:
-        """Close the connection, and fail the calls in flight."""
         if self.ended.done():
             return
         self.ended.set_result(reason)
@@ -139,7 +133,6 @@ class Session:
         self.window.end(f"the connection to the agent closed: {reason}")
 
     def disown(self) -> None:
-        """In a forked child, leave the connection to the parent process."""
         self._link.disown()
 
     def tick(self) -> None:
@@ -307,7 +300,6 @@ class Session:
         self.write(frame("cancel", ref=ref))
 
     def attach(self, receiver: Receiver, kind: str, fields: Frame, body: bytes | None = None) -> int:
-        """Register a listener, a subscription, or a map list, watch or hold. Return its ref."""
         self._last_ref += 1
         if body is None:
             self.write(frame(kind, ref=self._last_ref, **fields))
@@ -317,7 +309,6 @@ class Session:
         return self._last_ref
 
     def detach(self, ref: int) -> None:
-        """Ignore further frames for a listener or subscription."""
         self._receivers.pop(ref, None)
         self._heads.clear()
 

@@ -23,8 +23,6 @@ _BATCH_BYTES = 32 << 10  # a publisher yields to the event loop after this many 
 
 
 class FlushWriter(Protocol):
-    """The part of a session that its window uses."""
-
     def write_flush(self, key: LaneKey) -> int:
         """Queue a flush for one lane, and return its ref."""
 
@@ -67,7 +65,7 @@ class Window(Generic[_S]):
         self.lanes = {PUBLISHES: self.publishes}
         self.flushes: dict[int, tuple[Lane[_S], int, int]] = {}  # by ref: the lane, its sent count, and the bytes to release
         self._unflushed: set[Lane[_S]] = set()
-        self._awaiting_call: deque[Lane[_S]] = deque()  # lanes whose flush is waiting for a free call
+        self._awaiting_call: deque[Lane[_S]] = deque()
         self._due: set[Lane[_S]] = set()  # lanes whose flush could not be sent yet
         self._timer: asyncio.TimerHandle | None = None
 
@@ -145,7 +143,6 @@ class Window(Generic[_S]):
         self._flush_if_due(lane)
 
     def resume_flushes(self) -> None:
-        """Send the flushes that have waited for a free call."""
         while self._awaiting_call and self.free_calls > -_SPARE_CALLS:
             self._flush_if_due(self._awaiting_call.popleft())
 
@@ -155,7 +152,6 @@ class Window(Generic[_S]):
             self.flush_lane(lane)
 
     def end(self, problem: str) -> None:
-        """Report the quiet messages that are not confirmed."""
         if self._timer:
             self._timer.cancel()
         self._report(sum(_confirm(lane, lane.sent) for lane in self.lanes.values()), problem)
