@@ -3,7 +3,6 @@
 import { ParleyError, UNREACHABLE } from "./errors.js";
 
 /**
- * Returns the error for a failure of TLS, if a certificate is its cause.
  * @param {string} base
  * @param {Error} error
  * @param {object | null} socket

@@ -56,7 +56,6 @@ export const TOPICS = {
 };
 
 /**
- * Returns a value if it is of a kind, and throws otherwise.
  * @template T
  * @param {string} method
  * @param {string} name
@@ -71,7 +70,6 @@ export function check(method, name, value, kind, outcome) {
 }
 
 /**
- * Returns the options of a method, which may be left out.
  * @template {object} T
  * @param {string} method
  * @param {T | undefined} options

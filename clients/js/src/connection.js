@@ -25,7 +25,6 @@ import { laneKey } from "./window.js";
  */
 
 /**
- * A message to send.
  * @typedef {object} Outgoing
  * @property {Frame} fields
  * @property {Uint8Array} body
@@ -43,7 +42,6 @@ const SILENCE_TIME = 2000; // after its grace period, close stops waiting for an
 const REFUSAL_TIME = 30000; // a refusal that lasts this long is treated as permanent
 const REFUSAL_GAP = 5000; // the most time counted between two refusals; a longer gap is an outage or a suspend
 
-/** A caller that waits for a session or for send capacity. */
 class Waiter {
   /** @type {Deferred<void>} */
   woken = new Deferred();
@@ -433,7 +431,6 @@ export class Connection {
 }
 
 /**
- * Throws if the agent does not know an option of a stored message.
  * @param {Session} session
  * @param {Frame} fields
  */
@@ -444,7 +441,6 @@ function checkJobOptions(session, fields) {
 }
 
 /**
- * Returns whether it is safe to resend a call that may have been handled.
  * @param {Frame} fields
  * @param {boolean} sameInstance
  */

@@ -1,6 +1,5 @@
 import { Message } from "./classes.js";
 
-/** A received message, with the state that is needed to answer it. */
 export class Delivery {
   /** @type {AbortController | undefined} */
   #controller;

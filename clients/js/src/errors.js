@@ -10,7 +10,6 @@ export { HANDLER_FAILED, NOT_DELIVERED, Never, NotNow, ParleyError, UNKNOWN } fr
 export const UNREACHABLE = "agent_unreachable";
 
 /**
- * Names a frame in an error.
  * @param {Frame} fields
  * @returns {string}
  */
@@ -47,7 +46,6 @@ export function textOf(thrown) {
 }
 
 /**
- * Returns the ParleyError for an error object of the protocol.
  * @param {any} fields
  * @param {string} [node]
  * @param {Uint8Array} [body] of the fault frame
@@ -73,17 +71,13 @@ export function decodePublished(published) {
   return { nodes, groups, handled, complete, failed: decodeFailures(published), lacking, down, denied };
 }
 
-/**
- * Returns the error of each receiver that the receipt of a broadcast or publish reports as failed.
- * @param {any} receipt
- */
+/** @param {any} receipt */
 function decodeFailures(receipt) {
   const failures = Object.entries({ ...receipt.unreached, ...receipt.failed });
   return Object.fromEntries(failures.map(([name, f]) => [name, new ParleyError(f.code ?? "internal", f.error, f.outcome)]));
 }
 
 /**
- * Returns the error of an HTTP response that is not the expected one.
  * @param {number | undefined} status
  * @param {string} body
  */
@@ -136,7 +130,6 @@ export function atCaller(error) {
 }
 
 /**
- * Calls an application callback, which may be async, and passes any exception to onThrow.
  * @param {() => unknown} callback
  * @param {(thrown: unknown) => void} onThrow
  */

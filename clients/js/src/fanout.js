@@ -11,7 +11,6 @@ import { Deferred, Queue } from "./waiting.js";
 /** @typedef {import("./connection.js").Connection} Connection */
 
 /**
- * The validated arguments of requestAll.
  * @typedef {object} Plan
  * @property {import("./connection.js").Outgoing} message The request, without its type and node.
  * @property {string | undefined} to
@@ -22,7 +21,6 @@ import { Deferred, Queue } from "./waiting.js";
  */
 
 /**
- * The nodes that a query is for.
  * @typedef {object} Audience
  * @property {string[]} [nodes]
  * @property {Record<string, {code?: string, outcome: import("./api.js").Outcome, error: string}>} [unreached]
@@ -47,7 +45,6 @@ function withQueryHeader(fields, id) {
   return entries.length > MAX_HEADERS || size > MAX_HEADER_BYTES ? fields : { ...fields, headers };
 }
 
-/** One run of requestAll. */
 export class Fanout {
   #connection;
   #plan;

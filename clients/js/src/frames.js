@@ -24,7 +24,6 @@ export const duration = (milliseconds) => `${Math.max(1, Math.ceil(milliseconds)
 /** @type {(group: string) => string} */
 export const groupName = (group) => group.startsWith("@") ? group : `@${group}`;
 
-/** A growable byte buffer. */
 export class ByteBuffer {
   #bytes = new Uint8Array(0);
   length = 0;
@@ -42,7 +41,6 @@ export class ByteBuffer {
     this.length += encoder.encodeInto(text, this.#bytes.subarray(this.length)).written ?? 0;
   }
 
-  /** Returns the bytes, and empties the buffer. */
   take() {
     const taken = this.#bytes.subarray(0, this.length);
     this.#bytes = new Uint8Array(0);
@@ -80,13 +78,11 @@ export function appendFrame(output, fields, body) {
   }
 }
 
-/** Splits a stream into frames. */
 export class FrameReader {
   #partial = new ByteBuffer(); // the beginning of a frame
   #needed = 0; // the size of that frame, if its head is complete
 
   /**
-   * Calls take with each frame that data completes.
    * @param {Uint8Array} data
    * @param {(frame: Frame, body: Uint8Array) => void} take
    */

@@ -26,7 +26,6 @@ function checked(token) {
 }
 
 /**
- * Returns the header with the current token.
  * @param {ConnectOptions["token"]} token
  * @param {AbortSignal} signal
  */

@@ -23,7 +23,7 @@ const METHODS = /** @type {const} */ (["status", "wait", "result", "cancel", "re
 export class Job {
   #connection;
   #node; // another agent may have a different job with the same ID
-  #sharedOutbox; // the shared outbox that stores the job, if any
+  #sharedOutbox;
 
   /**
    * @param {Connection} connection

@@ -39,7 +39,6 @@ export class UsedKeys {
   }
 
   /**
-   * Returns the scope in which the key was recently used, if that differs from scope.
    * @param {string} key
    * @param {string} scope
    */

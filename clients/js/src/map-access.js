@@ -12,7 +12,6 @@ const FIRST_VERSION = 4; // the first protocol version with maps
 const encoder = new TextEncoder();
 const decoder = new TextDecoder();
 
-/** Makes calls on one of the agent's maps. */
 export class MapAccess {
   /** @type {import("./api.js").Sync | undefined} */
   sync;

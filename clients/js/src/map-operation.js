@@ -15,7 +15,7 @@ import { Deferred, LONGEST_TIMER } from "./waiting.js";
 
 const FROZEN_TIME = 2000; // extra time after the timeout to wait for the agent's answer
 const RETRY_TIME = 250;
-const TRANSIENT_CODES = [UNREACHABLE, "busy", "timeout"]; // error codes that are worth a retry
+const TRANSIENT_CODES = [UNREACHABLE, "busy", "timeout"];
 
 /** A map list, watch or hold. It lasts from begin until it is cancelled or permanently refused. */
 export class MapOperation {
@@ -41,7 +41,7 @@ export class MapOperation {
   /** @type {ReturnType<typeof setTimeout> | undefined} */
   #expiry;
   /** @type {ParleyError | undefined} */
-  #lastError; // error of the latest attempt
+  #lastError;
   /** @type {Deferred<void> | undefined} */
   #beginning = new Deferred();
 
@@ -186,7 +186,6 @@ export class MapOperation {
     }
   }
 
-  /** Tries again soon, or in the next session. */
   #pause() {
     if (this.isCall && this.phase === "attached") this.#expireAfter(this.#access.timeout);
     const session = this.#session;

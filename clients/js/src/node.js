@@ -108,7 +108,6 @@ function closeAfterWrites(socket) {
 }
 
 /**
- * Sends a request, and returns its upgraded connection.
  * @param {http.ClientRequest} request
  * @param {(status: number | undefined, body: string) => ParleyError} rejected
  * @param {(error: Error) => ParleyError} unanswered

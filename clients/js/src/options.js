@@ -39,7 +39,6 @@ const AUDIENCE = {
 const FANOUT_FIELDS = new Set(["topic", "headers", "ttl", "key", "wait", "idempotent"]);
 
 /**
- * Returns a message to send.
  * @param {Frame} fields its type, topic and perhaps node; the options are added
  * @param {unknown} body
  * @param {Record<string, any> | undefined} options
@@ -73,7 +72,6 @@ function addOption(fields, name, value) {
 }
 
 /**
- * Validates the arguments of requestAll.
  * @param {string} topic
  * @param {unknown} body
  * @param {import("./api.js").RequestAllOptions | undefined} options
@@ -122,7 +120,6 @@ export function subscribeFields(topic, { group, slots = group ? 1 : undefined, .
 }
 
 /**
- * Checks what listen and subscribe share, and returns the fields that are set.
  * @param {Frame} fields
  * @param {import("./api.js").SubscribeOptions} options
  * @returns {Frame}

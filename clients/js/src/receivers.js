@@ -483,7 +483,6 @@ export class Receiver {
   }
 
   /**
-   * Returns the field for the delay of a NotNow, if the message can wait that long.
    * @param {Delivery} delivery
    * @param {number | undefined} delay
    */

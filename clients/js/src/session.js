@@ -37,7 +37,6 @@ import { SendWindow, isOutsideWindow } from "./window.js";
  */
 
 /**
- * The callbacks of a Session.
  * @typedef {object} Owner
  * @property {() => void} capacityFreed
  * @property {(error: ParleyError, count: number) => void} quietFailed Called when count quiet messages have failed,
@@ -76,8 +75,8 @@ export class Lost {
 export class Session {
   node = "";
   instance = "";
-  sharedOutbox = ""; // identifies the agent's shared outbox, if any
-  version = 0; // the agent's protocol version
+  sharedOutbox = "";
+  version = 0;
   messageBytes = 0;
   window = new SendWindow((lane) => this.#writeFlush(lane), (error, count) => this.#owner.quietFailed(error, count));
   hasEnded = false;
@@ -119,7 +118,6 @@ export class Session {
   }
 
   /**
-   * Connects, and waits for the welcome.
    * @param {Dial} dial
    * @param {AbortSignal} signal
    */
@@ -136,7 +134,6 @@ export class Session {
   }
 
   /**
-   * Closes the connection, and fails the calls in flight.
    * @param {string} reason
    * @param {ParleyError} [error] The error for open to throw.
    */
@@ -153,7 +150,6 @@ export class Session {
   }
 
   /**
-   * Returns an error if the agent's protocol is older than a feature.
    * @param {number} version
    * @param {string} feature
    * @param {import("./api.js").Outcome} [outcome]
@@ -291,7 +287,6 @@ export class Session {
   }
 
   /**
-   * Registers a listener, a subscription, or a map list, watch or hold. Returns its ref.
    * @param {Receiver} receiver
    * @param {Frame} fields
    * @param {Uint8Array} [body]

@@ -7,7 +7,6 @@ const DEFAULT_TIMEOUT = 3600000;
 const STOP_TIME = 6000; // for a handler to return after its timeout; the agent waits equally long
 const CHECK_TIME = 1000;
 
-/** Tracks the canceled handlers of a listener. */
 export class StuckHandlers {
   #timeout;
   #onStuck;

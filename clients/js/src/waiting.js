@@ -5,10 +5,7 @@ export const LONGEST_TIMER = 2 ** 31 - 1;
 
 const ELAPSED = Symbol("elapsed");
 
-/**
- * A promise with its resolve and reject functions.
- * @template T
- */
+/** @template T */
 export class Deferred {
   /** @type {(value: T) => void} */
   resolve = () => {};
@@ -74,10 +71,7 @@ export class Queue {
     return item;
   }
 
-  /**
-   * Removes the matching items, and returns them.
-   * @param {(item: T) => boolean} matches
-   */
+  /** @param {(item: T) => boolean} matches */
   remove(matches) {
     const items = /** @type {T[]} */ (this.#items.slice(this.#start));
     this.#items = items.filter((item) => !matches(item));

@@ -18,10 +18,7 @@ const PONG = 10;
 const NORMAL_CLOSURE = Uint8Array.of(1000 >> 8, 1000 & 0xff);
 const ACCEPT_SUFFIX = "258EAFA5-E914-47DA-95CA-C5AB0DC85B11"; // RFC 6455, section 1.3
 
-/**
- * Returns the Sec-WebSocket-Accept that answers a Sec-WebSocket-Key.
- * @param {string} key
- */
+/** @param {string} key */
 export const acceptFor = (key) => createHash("sha1").update(key + ACCEPT_SUFFIX).digest("base64");
 
 /** Carries a byte stream over an upgraded connection. */

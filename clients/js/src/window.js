@@ -66,7 +66,7 @@ export class SendWindow {
   /** @type {Map<number, {lane: Lane, sent: number, bytes: number}>} */
   #flushes = new Map();
   /** @type {Queue<Lane>} */
-  #awaitingCall = new Queue(); // lanes whose flush is waiting for a free call
+  #awaitingCall = new Queue();
   /** @type {ReturnType<typeof setTimeout> | undefined} */
   #timer;
 
@@ -205,7 +205,6 @@ export class SendWindow {
     this.#flushIfDue(lane);
   }
 
-  /** Sends the flushes that have waited for a free call. */
   #resumeFlushes() {
     while (this.#awaitingCall.length > 0 && this.#freeCalls > -SPARE_CALLS) this.#flushIfDue(this.#awaitingCall.shift());
   }
@@ -217,10 +216,7 @@ export class SendWindow {
     this.flushLane(lane);
   }
 
-  /**
-   * Reports the quiet messages that are not confirmed.
-   * @param {string} problem
-   */
+  /** @param {string} problem */
   end(problem) {
     clearTimeout(this.#timer);
     let count = 0;
