@@ -43,8 +43,8 @@ func (k *keptMessages) remove(i int) {
 	k.all = slices.Delete(k.all, i, i+1)
 }
 
-// replace stores the retained message for a topic, replacing any previous one, if the quotas allow it. isNew is false
-// only if both the old and the new body are non-empty.
+// replace stores the retained message for a topic if the quotas allow it. isNew is true if the topic had no retained
+// value, or if body clears the value.
 func (k *keptMessages) replace(h codec.TopicHead, body []byte) (m *keptMessage, isNew bool, err error) {
 	i := k.find(h.Topic)
 	var old []byte
@@ -199,8 +199,8 @@ func (x *publisher) queueStampLocked(p *peer, m *keptMessage, after uint64) {
 	}
 }
 
-// appendStampLocked sends p the timestamp of m without a body. Matching subscriptions that p added after the given
-// revision read the empty body as a tombstone. If there are any, call it only for a tombstone.
+// appendStampLocked sends p the timestamp of m without a body. If p has a matching subscription newer than the given
+// revision, m must be a tombstone, because that subscription reads the empty body as one.
 func (x *publisher) appendStampLocked(p *peer, m *keptMessage, after uint64) {
 	// Older releases cannot decode stamps. A peer that has not been fetched yet receives them after the fetch.
 	if p.extended && p.have != 0 {

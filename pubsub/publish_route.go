@@ -90,8 +90,8 @@ func (x *publisher) newRouteLocked(topic string) *route {
 	groups := make(map[string]*groupRoute)
 	for p := range x.candidatesLocked(topic) {
 		if p.presence == down && p.hasUnknownPatterns() {
-			// The failed peer's patterns are unknown, so count the message as missed. The topic is checked against its
-			// patterns when it returns.
+			// The failed peer's patterns are unknown, so count the message as missed. The topic is checked against the
+			// patterns when the peer returns.
 			r.down = append(r.down, p)
 			r.downNames = append(r.downNames, p.name)
 		}

@@ -59,7 +59,8 @@ func (s *sender) run() {
 			continue
 		}
 		failures++
-		// Tolerate two failures, which may only mean that a broken connection is being reestablished.
+		// Only a third failure marks the peer as failing. The first two may just mean that a broken connection is being
+		// reestablished.
 		if failures > 2 {
 			s.mu.Lock()
 			p.failingUntil = time.Now().Add(2*retry.Max + 3*s.roundTripToLocked(p))
