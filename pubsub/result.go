@@ -374,8 +374,8 @@ type statusError struct {
 func (e statusError) ReplyStatus() codec.Status { return e.status }
 func (e statusError) Unwrap() error             { return e.error }
 
-// handlerError wraps a handler's error so that it is not mistaken for a rejection, which would cause the message to
-// be resent. An error that leaves the outcome undetermined is returned unchanged, and the Messenger reports it as
+// handlerError wraps a handler's error so that the publisher does not mistake it for a rejection and resend the
+// message. An error that leaves the outcome undetermined is returned unchanged, and the Messenger reports it as
 // UNKNOWN.
 func handlerError(ctx context.Context, err error) error {
 	if err == nil {
