@@ -86,8 +86,8 @@ func (x *publisher) stopExpecting(p *peer, ack uint64) {
 	p.stopIfIdle()
 }
 
-// stopIfIdle cancels the long poll when no results are awaited, so that the poll does not block the Messenger's
-// Shutdown.
+// stopIfIdle cancels the long poll when no Publish is waiting for a result, so that the poll does not block the
+// Messenger's Shutdown.
 func (r *awaitedResults) stopIfIdle() {
 	if len(r.awaited) == 0 && r.stopCollecting != nil {
 		r.stopCollecting()

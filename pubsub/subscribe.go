@@ -330,8 +330,8 @@ func (s *Subscription) reportMissed(missed int) {
 	s.onLagged(missed)
 }
 
-// errUnsubscribed marks a message that was not handled because the subscription closed. It wraps ErrUnseen so that ==
-// can tell it from a handler's own ErrUnseen.
+// errUnsubscribed marks a message that was not handled because the subscription closed. It matches ErrUnseen under
+// errors.Is, but == distinguishes it from an ErrUnseen that a handler returns.
 var errUnsubscribed = fmt.Errorf("%w", ErrUnseen)
 
 // A cursor holds the messages of a batch that have not been passed to the handler yet.
@@ -395,8 +395,8 @@ func (s *Subscription) handleUntilError(ctx context.Context, r *run, rest *curso
 			// The handler was interrupted, and may have done part of its work.
 			return fmt.Errorf("%w: the subscription was closed while its handler ran", unicast.ErrNoResult)
 		case isFromReceipt(err):
-			// Return only the error's text. Its ErrUnseen or ErrDeferred would wrongly suggest that this handler has
-			// not processed its message.
+			// The error comes from the handler's own Publish call. Return only its text, because ErrUnseen or
+			// ErrDeferred would wrongly suggest that this handler has not processed its message.
 			return errors.New(err.Error())
 		default:
 			return err
