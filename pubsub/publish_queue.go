@@ -26,9 +26,11 @@ type sendQueue struct {
 	batchSize int // preferred batch size for the link; 0 until the sender sets it
 
 	// These fields implement backpressure; see publish_backpressure.go.
-	blocked       waitQueue
-	lastProgress  time.Time // when data last made progress, or the queue became non-empty
-	failingUntil  time.Time // until this time, batches count as failing repeatedly
+	blocked      waitQueue
+	lastProgress time.Time // when data last made progress, or the queue became non-empty
+	// failingUntil is set after repeated send failures. Until that time, other traffic to the peer does not count as
+	// progress.
+	failingUntil  time.Time
 	progressRead  time.Time
 	roundTrip     time.Duration
 	roundTripRead time.Time

@@ -43,8 +43,8 @@ func (x *subscriber) serveBatch(ctx context.Context, from instance, c *peerCall)
 	source := x.sources[from.name]
 	hasOtherInstances := func() bool { return len(source.feeds) > 1 }
 	if f.latest == 0 && hasOtherInstances() {
-		// This is the first batch from an instance of a node that has others, so the node may have restarted. Wait for
-		// the member list to show which instance is newer.
+		// This is the first batch from this instance, and other instances of the node are known, so the node may have
+		// restarted. Wait for the member list to show which instance is newer.
 		x.senderOf(from, source).AwaitListed(ctx, &x.mu)
 	}
 	if !x.awaitPreviousLocked(ctx, f, c.Previous) {
@@ -88,8 +88,8 @@ func (x *subscriber) serveBatch(ctx context.Context, from instance, c *peerCall)
 	return forbidden, nil
 }
 
-// senderOf returns a Fence, which detects whether a newer instance has superseded the publisher from. The Fence must be
-// used with x.mu held.
+// senderOf returns a Fence, which detects whether a newer instance has superseded the given publisher. The Fence must
+// be used with x.mu held.
 func (x *subscriber) senderOf(from instance, s *source) wiring.Fence {
 	return wiring.Fence{Lineages: x.deps.lineages, Name: from.name, Instance: from.id, HasDelivered: s.hasDelivered}
 }
