@@ -202,7 +202,7 @@ func (v *verifier) checkGuards() {
 	}
 }
 
-// mayBeHome reports whether the policy allows r to be a home. It may verify a certificate, so Node.mu is not held.
+// mayBeHome reports whether the policy allows r to be a home. It may verify a certificate, which is slow.
 func mayBeHome(id *identity.Identity, r *roster.Record) bool {
 	p, err := id.Sealer(r.Seal)
 	return err == nil && id.MayBeHome(p)

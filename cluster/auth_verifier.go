@@ -25,8 +25,9 @@ import (
 	"github.com/parley-mesh/parley/internal/await"
 )
 
-// With certificates, a node accepts only information that a peer has signed about itself. Anyone with the gossip key
-// can replay signed messages, so each one contains an increasing number or a token chosen by the receiver.
+// With certificates, a node accepts a peer's record, services and requests only if that peer has signed them. Anyone
+// with the gossip key can replay signed messages, so each one contains an increasing number or a token chosen by the
+// receiver.
 
 // verifier authenticates the records, signatures and requests of peers against the node's identity, and checks them
 // again when the identity changes (auth_enforce.go). It also records authentication failures for diagnostics (auth_rejections.go).

@@ -176,9 +176,9 @@ type DialBack struct {
 	SeenAs netip.Addr // source address of this node's connection, as seen by the member
 }
 
-// CheckDialBack tests whether this node accepts inbound connections. It asks a member to connect to addr, or
-// to the advertised address if addr is zero. The member must have [Member.OnePort] and must not be a leaf. If
-// the address does not respond, the check takes about two seconds. It has no side effects.
+// CheckDialBack tests whether this node accepts inbound connections. It asks a member to connect to addr, or to the
+// advertised address if addr is zero. The member must have [Member.OnePort] and must not be a leaf. If the address does
+// not respond, the check takes about two seconds. The result does not affect whether this node is a leaf.
 //
 // An error means that the member could not be asked: [*LookupError], [ErrHungUp], a network error or the cause
 // of ctx.

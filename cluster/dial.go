@@ -20,9 +20,10 @@ import (
 	"github.com/parley-mesh/parley/internal/net/underlay"
 )
 
-// dialer makes and accepts all connections between nodes. Packages sp, unicast and netconn use it as their
-// underlay.Paths. It looks up the peer's record, and leaves the choice between a direct connection, a callback, hole
-// punching and a relay to package dial. Each of its fields is safe for concurrent use.
+// dialer connects this node to the nodes in its member list, and accepts their connections to its services. Packages
+// sp, unicast and netconn use it as their underlay.Paths. It looks up the peer's record, and leaves the choice between
+// a direct connection, a callback, hole punching and a relay to package dial. Each of its fields is safe for concurrent
+// use.
 type dialer struct {
 	*dial.Dialer
 	node            *Node
@@ -83,7 +84,7 @@ func (d *dialer) anyPath(r *roster.Record) mlnet.DialFunc {
 	return func(ctx context.Context) (net.Conn, error) { return d.dialGossip(ctx, r) }
 }
 
-// directPath is like anyPath, but never uses a relay.
+// directPath is like anyPath, but uses no relay unless r is a leaf.
 func (d *dialer) directPath(r *roster.Record) mlnet.DialFunc {
 	return func(ctx context.Context) (net.Conn, error) { return d.Probe(ctx, r) }
 }

@@ -150,8 +150,8 @@
 //
 // # Concurrency
 //
-// All methods of Node are safe for concurrent use and return copies. After the node has stopped, their errors
-// match [ErrClosed] and net.ErrClosed.
+// All methods of Node are safe for concurrent use, and member lists are returned as copies. Calls that fail because the
+// node has stopped return an error that matches [ErrClosed] and net.ErrClosed.
 //
 // # Deprecated names
 //

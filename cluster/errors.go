@@ -99,8 +99,8 @@ type AddressError struct {
 
 func (e *AddressError) Error() string { return fmt.Sprintf("address %q %s", e.Addr, e.Reason) }
 
-// SeedError reports why joining through one seed failed. Err is [ErrKeyMismatch], [ErrHungUp], [ErrRefused],
-// [ErrSelf], [ErrUnreachableFrom], a [*CertificateError], or a DNS or network error.
+// SeedError reports why joining through one seed failed. Err is typically [ErrKeyMismatch], [ErrHungUp], [ErrRefused],
+// [ErrSelf], [ErrUnreachableFrom], [ErrNeedsUpgrade], a [*CertificateError], or a DNS or network error.
 type SeedError struct {
 	Seed string // as given
 	Err  error
@@ -123,7 +123,7 @@ func (e *SeedError) Unwrap() error { return e.Err }
 type CertificateError struct {
 	Reason string // such as "responded, but node2 is refused: it is revoked"
 	Remedy string // such as `issue a new certificate with "parley ca issue NAME"`
-	Err    error  // an error from package identity, such as identity.ErrRevoked; nil if only one side has a certificate
+	Err    error  // such as identity.ErrRevoked; nil if the reason is unknown or only one side has a certificate
 }
 
 func (e *CertificateError) Error() string { return e.Reason + "; " + e.Remedy }

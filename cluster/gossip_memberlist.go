@@ -14,7 +14,7 @@ import (
 // memberlist's Node.Name is the instance key, "name~instance". gossip_memberlist_test.go tests each rule below.
 //
 // The lock order is memberlist's node lock, then Node.mu, then any other lock in this package. The exceptions, which
-// are taken first, are the locks of conflicts.resolveAll, publisher.flush, joiner.savePeers,
+// are taken first, are the locks of conflicts.resolveAll, publisher.flush, joiner.savePeers, homes.lockSeed,
 // verifier.checkCertificates, Node.finishJoin, nodeAPI.DirectPeers, Map.lockKey and the gossip consumer's callbacks.
 //
 //   - NotifyAlive, NotifyJoin, NotifyUpdate and NotifyLeave run under the node lock, and so never concurrently. Their

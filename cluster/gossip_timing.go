@@ -31,7 +31,7 @@ func newTiming(n *Node, config *memberlist.Config) *timing {
 }
 
 const (
-	smallCluster = 32  // the profile's values apply unchanged up to this many members
+	smallCluster = 32  // above this many members, a node tunes suspicions and reacts to overload
 	largeCluster = 100 // intervals grow above this many members
 )
 

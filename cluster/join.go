@@ -68,8 +68,8 @@ func (n *Node) Join(ctx context.Context, seeds ...string) (joined int, err error
 // JoinWait retries [Node.Join] until a seed accepts this node. If this node is itself one of the seeds,
 // JoinWait also returns once another node has joined it.
 //
-// JoinWait returns those errors of Join that retrying cannot fix. A [*JoinError] means that ctx is done, that
-// no seeds were given, or that a seed failed with [ErrKeyMismatch], [ErrUnreachableFrom] or a
+// JoinWait returns those errors of Join that retrying cannot fix. A [*JoinError] means that ctx is done, that no seeds
+// were given, or that a seed failed with [ErrKeyMismatch], [ErrUnreachableFrom], [ErrNeedsUpgrade] or a
 // [*CertificateError].
 func (n *Node) JoinWait(ctx context.Context, seeds ...string) (err error) {
 	defer n.finishJoin(ctx, &err)

@@ -66,7 +66,7 @@ func (j *joiner) joinOnOwnHost(ctx context.Context, seed netip.AddrPort, dialsBa
 	}
 	mayBeLeaf := n.reachability.whyNoLeaf() == nil
 	if mayBeLeaf && !n.settings.Observer {
-		// Check for a tunnel first, so that the cluster never lists a member at a loopback address.
+		// Check for a tunnel first, so that a remote cluster does not list this node at a loopback address.
 		if isTunnel() {
 			return j.joinChecked(ctx, seed, dialsBack)
 		}

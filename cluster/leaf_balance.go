@@ -39,7 +39,7 @@ func (h *homes) handleFrame(hc *homeConn, kind byte, body []byte) error {
 }
 
 // rehome makes one attempt to replace one of this leaf's homes with the named member. It only opens the new connection,
-// and needsHomes later closes the old one, so the leaf is never short of homes.
+// and needsHomes later closes the old one, so the leaf keeps its homes during the move.
 func (h *homes) rehome(from *homeConn, member string) {
 	n := h.node
 	candidates := h.node.homeCandidates()

@@ -21,7 +21,7 @@ import (
 // with the homes, which send the matching leaves and their later changes (leaf_audience.go). The read is reliable once
 // the homes have answered (leaf_demand_answers.go). Selectors expire when nothing reads them (leaf_demand_expiry.go).
 //
-// The table holds only the leaves that a selector matches, because the homes send no updates for the others.
+// The table normally holds only the leaves that a selector matches, because the homes send no updates for the others.
 type demand struct {
 	idleProtocol
 	node *Node

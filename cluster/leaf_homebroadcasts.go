@@ -29,7 +29,8 @@ const (
 )
 
 // broadcastQueue holds the best-effort broadcasts that a home has yet to write to one leaf. They are queued apart from
-// the connection's other frames and written last, so that a flood neither displaces nor delays membership changes.
+// the connection's other frames and written last, so that a flood cannot displace membership changes or delay them for
+// long.
 type broadcastQueue struct {
 	mu     sync.Mutex
 	msgs   [][]byte

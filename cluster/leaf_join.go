@@ -103,7 +103,7 @@ func (h *homes) awaitKnownSeed(ctx context.Context, seed netip.AddrPort) error {
 // with a dial-back check.
 func (h *homes) endJoinAtSeed() {
 	n := h.node
-	_ = n.publisher.update("cease to be a leaf", func() error { // fails only if the node is stopping
+	_ = n.publisher.update("cease to be a leaf", func() error { // on error, the node is stopping or remains a leaf
 		h.joining--
 		if h.joining > 0 || h.admitted || n.settings.Leaf == LeafAlways {
 			// Another seed may still accept this leaf, one already has, or the node must stay a leaf.

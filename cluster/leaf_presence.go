@@ -101,8 +101,8 @@ func (pr *presence) handleFrame(hc *homeConn, kind byte, body []byte) error {
 // the node keeps rejecting that record.
 var listAgainRate = pace.Rate{Every: 10 * time.Minute, Burst: 1}
 
-// listAgainAfterNewCharter closes the connections on which entries were rejected under an earlier charter. A home
-// never resends an entry, but a new connection resynchronizes the lists.
+// listAgainAfterNewCharter closes the connections on which entries were rejected under an earlier charter. A home does
+// not resend an unchanged entry, but a new connection resynchronizes the lists.
 func (pr *presence) listAgainAfterNewCharter() {
 	pr.node.mu.Lock()
 	defer pr.node.mu.Unlock()

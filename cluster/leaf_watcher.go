@@ -155,7 +155,7 @@ func (pr *presence) missesLeavesLocked(name string) bool {
 }
 
 // awaitWatches completes a join by waiting until the homes have sent their leaves. It waits only briefly for an
-// unresponsive home, since every leaf has another.
+// unresponsive home, since a leaf normally has another.
 func (pr *presence) awaitWatches(ctx context.Context) {
 	n := pr.node
 	limit := n.settings.profile.joinGrace

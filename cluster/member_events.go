@@ -18,7 +18,7 @@ const (
 	// EventJoined means that the member became alive, or that it restarted, possibly at a different address.
 	// After a restart, no EventFailed is reported for the replaced instance.
 	EventJoined EventType = "joined"
-	// EventUpdated means that the member's tags, services or address changed.
+	// EventUpdated means that a live member changed, for example its tags, services, address or homes.
 	EventUpdated EventType = "updated"
 	// EventLeft means that the member left gracefully. It follows EventFailed if the announcement arrives
 	// late.
@@ -194,6 +194,5 @@ func (v *view) nextVersion() <-chan struct{} { return v.advanced.Next() }
 
 func (v *view) nextChange() <-chan struct{} { return v.changed.Next() }
 
-// noteChange wakes the goroutines that wait on nextChange. It is called when a member, the access policy or the
-// cluster's refusal of this node changes.
+// noteChange wakes the goroutines that wait on nextChange, for example after a member or the access policy has changed.
 func (v *view) noteChange() { v.changed.Notify() }

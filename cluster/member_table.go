@@ -171,7 +171,7 @@ func (n *Node) applyLocked(r *roster.Record) {
 }
 
 // storeLocked stores a record in the table. If that changes the current record for the name, it emits an event and
-// wakes the watchers. Every change to the member list except expiry goes through here. n.mu is held.
+// wakes the watchers. Removals, such as expiry, bypass it. n.mu is held.
 func (n *Node) storeLocked(r *roster.Record) {
 	previous := n.table.Get(r.Key)
 	before, after := n.table.Put(r)
@@ -367,7 +367,8 @@ func (n *Node) isReplacedLocked(r *roster.Record) bool {
 	return current.Alive() && current.Key != r.Key && current.Supersedes(r)
 }
 
-// isAloneLocked reports whether this node lists no other member as alive. n.mu is held.
+// isAloneLocked reports whether at most one instance is alive, not counting observers. Unless this node is an observer,
+// that means that it has no live peers. n.mu is held.
 func (n *Node) isAloneLocked() bool { return n.table.Live-n.table.Observers <= 1 }
 
 // isMember reports whether the transport may probe an instance at addr. Without this check, memberlist would keep

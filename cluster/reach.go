@@ -13,7 +13,7 @@ import (
 	"github.com/parley-mesh/parley/internal/net/proxy"
 )
 
-// A node that cannot accept inbound connections is a leaf. It appears in every member list, but does not take part in
+// A node that cannot accept inbound connections is a leaf. It is listed like any member, but does not take part in
 // memberlist, where many offline leaves would waste probes and gossip. Instead, it keeps control connections to two
 // homes. The implementation is in these files:
 //

@@ -25,7 +25,7 @@ type addresses struct {
 type mapping struct {
 	ip    netip.Addr // zero if there is no mapping
 	scope scope      // network distance of the probers that can verify the mapping
-	sole  string     // the only prober that has confirmed the mapping; "" once a second has
+	sole  string     // the only prober that has confirmed the mapping; "" if it needs no second confirmation
 
 	// main puts the mapping first in the record, because earlier releases dial only the first address. An established
 	// member sets main only if its previous mapping had it, because those releases may already be dialing its local

@@ -84,7 +84,8 @@ func (re *reachability) checkInbound(admitted uint64) error {
 func (re *reachability) watchOutside() {
 	n := re.node
 	backoff := await.Backoff{Min: recheckMin, Max: recheckMax}
-	var retry time.Time // earliest time to retry an unverified check
+	// retry is the earliest time of the next check while reachability or the mapped address is unverified.
+	var retry time.Time
 	var asked []prober
 	checked := time.Now()
 	var changed <-chan struct{} // nil makes awaitPoll poll instead of waiting for a change
@@ -241,8 +242,8 @@ func (re *reachability) askProbers(probers []prober) (*failure, error) {
 }
 
 // isOutweighed reports whether to disregard a failed dial-back because other evidence shows that this node is
-// reachable. Only one prober may have failed, and a leaf must have connected to this node from at least as far away, or
-// through address translation.
+// reachable. That is the case if only one prober failed, and a leaf has connected to this node from at least as far
+// away or through address translation.
 func (re *reachability) isOutweighed(f *failure) bool {
 	local := f.Addr.Addr()
 	return f.probers < 2 && re.node.homeServer.anyComesFrom(func(source, own netip.Addr) bool {

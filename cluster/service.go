@@ -46,7 +46,8 @@ func (n *Node) Advertise(service, endpoint string) error {
 	return n.publisher.update("advertise "+service, func() error { return n.publisher.offerLocked(service, endpoint) })
 }
 
-// Withdraw deregisters a service, if it is advertised. The only possible error is [ErrClosed].
+// Withdraw deregisters a service, if it is advertised. It returns [ErrClosed], or an error if the node's record cannot
+// be signed.
 func (n *Node) Withdraw(service string) error {
 	return n.publisher.update("withdraw "+service, func() error { return n.publisher.retractLocked(service) })
 }

@@ -65,8 +65,8 @@ func (c *catalog) sendQuery(ctx context.Context, owner *roster.Record, q codec.S
 	}
 }
 
-// handleQuery answers a service query without blocking. The answer goes to the address in the sender's record, so
-// spoofing a query gains nothing. record is the record that accompanied the query, if any.
+// handleQuery answers a service query without blocking. The answer goes to the address in the sender's record, so a
+// forged source address cannot redirect it. record is the record that accompanied the query, if any.
 func (c *catalog) handleQuery(record, payload []byte) {
 	n := c.node
 	request := n.verifier.parseRequest(wire.MsgQuery, payload)

@@ -19,8 +19,9 @@ const writerRestartTime = time.Minute
 
 func holdersOf(state string) wire.Selector { return wire.Selector{Kind: wire.SelectState, Text: state} }
 
-// needHolders asks the homes for the leaves that share a state, unless a member that may write the state is alive or
-// has been down for less than timeout. It reports whether this node knows all the peers that it needs for the state.
+// needHolders asks the homes which leaves replicate the named state, so that this node can sync from them. It skips the
+// request if a member with write access is alive or has been down for less than timeout. It reports whether this node
+// knows all the peers that it needs to sync the state.
 func (s *sharing) needHolders(state string, timeout time.Duration) (known bool) {
 	n := s.node
 	holders := holdersOf(state)

@@ -24,7 +24,7 @@ type Stats struct {
 
 	RejoinAttempts  uint64 // background state exchanges attempted
 	RejoinSuccesses uint64 // background state exchanges that succeeded
-	Repairs         uint64 // state exchanges started because a peer's member list differed
+	Repairs         uint64 // state exchanges started to reconcile member lists or refute a failure report
 	Asked           uint64 // liveness checks sent
 	Sleeps          uint64 // times the process was paused or the clock jumped ahead
 
@@ -133,7 +133,7 @@ type ServiceStats struct {
 	ServedBytes   uint64 // bytes in the sent responses
 	Elsewhere     uint64 // services offered at a host that Config.Endpoints and EndpointDomains do not allow
 	Unsent        uint64 // responses that could not be sent
-	Busy          uint64 // queries dropped by a limit
+	Busy          uint64 // queries dropped by a limit, or because they were forged or replayed
 	FromStrangers uint64 // queries from a non-member, or for another instance
 }
 
@@ -141,7 +141,7 @@ type ServiceStats struct {
 type Rejected struct {
 	Metadata    uint64 // unreadable: from a different version or program, or corrupt
 	Name        uint64 // the names in memberlist and in the metadata differ
-	Address     uint64 // not the address of a single host
+	Address     uint64 // not the address of a single host, or at odds with the signed record
 	Protocol    uint64 // incompatible memberlist protocol versions
 	Members     uint64 // MaxMembers or the limit on leaves is reached, or the name has too many new instances
 	Departed    uint64 // the instance has already left
