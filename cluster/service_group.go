@@ -109,7 +109,8 @@ func groupService(group string) string {
 //   - A [*LookupError] that wraps [ErrEmptyGroup] and lists groups with similar names.
 //   - [ErrNotFetched], returned together with the members known so far. Once the fetch is overdue (see
 //     [Node.Overdue]), the known members are returned without this error, if there are any. A leaf without
-//     a home always returns this error, with NoHome set, because the group may have other members.
+//     a home always returns this error, because the group may have other members. NoHome is set once the
+//     leaf no longer expects an answer soon.
 //   - [*codec.NameError], [ErrClosed].
 func (n *Node) GroupMembers(group string) ([]string, error) {
 	group = "@" + strings.TrimPrefix(group, "@")
