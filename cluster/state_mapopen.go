@@ -156,7 +156,7 @@ func (m *openMap) maintain(ctx context.Context, sh *share.Shared, step func() lw
 			sh.NoteForgotten()
 		}
 		if needs.Change != nil {
-			_ = sh.Write(func() ([]byte, error) { return needs.Change, nil }) // fails only if the map is closed or the node may not write it
+			_ = sh.Write(func() ([]byte, error) { return needs.Change, nil }) // fails only if the map is closed or read-only
 		}
 		if !needs.Fetch || needs.Forgotten {
 			fetches.Reset()
