@@ -74,8 +74,8 @@ func (n *Node) introduce(ctx context.Context) {
 		}
 		for _, r := range members {
 			if _, answered := receipts.Ack(r.Key); answered && time.Since(fetched) > interval/2 {
-				// Fetch missing certificates, because two new nodes with short seals reject each other's records until
-				// one has the other's certificate.
+				// Fetch missing certificates. A record with a short seal, which omits the certificate, cannot be
+				// verified on its own. Two new nodes would otherwise keep rejecting each other's records.
 				if addr := n.dialer.Addr(r); n.verifier.fetchCertificates(ctx, addr, fetched) {
 					n.joiner.requestExchange(addr)
 				}

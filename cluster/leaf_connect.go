@@ -187,7 +187,8 @@ func (h *homes) backOffLocked(t *dialState, isSpare bool) {
 	t.failures++
 }
 
-// resetBackoffsLocked resets the backoff for all members, so that they are retried within eagerTime. Node.mu is held.
+// resetBackoffsLocked resets the backoff for all members, so that each can be retried within attemptGap. Node.mu is
+// held.
 func (h *homes) resetBackoffsLocked() {
 	for _, t := range h.tried {
 		t.next = time.Now().Add(min(time.Until(t.next), attemptGap))

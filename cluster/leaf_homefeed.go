@@ -355,7 +355,8 @@ func (hs *homeServer) entryForLeafLocked(key string, believed knownState) (_ wir
 	return entry, believed != knownStateOf(r)
 }
 
-// entryForWatcherLocked returns the complete entry for a current or former leaf of this home. Node.mu is held.
+// entryForWatcherLocked returns the status that this home reports to a member about one of its current or former
+// leaves. Node.mu is held.
 func (hs *homeServer) entryForWatcherLocked(key string) wire.Entry {
 	n := hs.node
 	r := n.table.Get(key)

@@ -79,9 +79,9 @@ func (x *publisher) isSelectiveLocked(p *peer) bool {
 	return p.isDeclared && !x.usesRendezvousLocked() && !x.node.IsObserver()
 }
 
-// acknowledgesLocked reports whether this node should confirm a revision that it has just fetched from p, by fetching
-// again. Without that confirmation, Subscription.Known on p would have to open its own connection to every publisher to
-// get one. previous is the revision that this node had before the fetch, or 0.
+// acknowledgesLocked reports whether this node should fetch p's subscriptions again, which tells p that they have
+// arrived. Otherwise, Subscription.Known on p would have to connect to every publisher for that confirmation. The
+// argument previous is the revision that this node had before the fetch, or 0.
 func (x *publisher) acknowledgesLocked(p *peer, previous uint64) bool {
 	return x.isSelectiveLocked(p) && (previous == 0 || wiring.IsLeafOfLargeFleet(x.deps.fleet))
 }

@@ -172,7 +172,7 @@ func batchCapacity(need, limit int) int {
 	return min(size, limit)
 }
 
-// maxBatchHead is the size of a batch without runs.
+// maxBatchHead is the maximum size in bytes of a batch's header.
 const maxBatchHead = codec.TopicCallSize + 8
 
 func (x *publisher) newBatchLocked(p *peer, size int) *batch {

@@ -120,7 +120,7 @@ func (x *publisher) keepLocked(h codec.TopicHead, body []byte, route *route) (*k
 	for _, p := range x.peers {
 		switch {
 		case p.have == 0 || p.subscribesTo(h.Topic, 0):
-			// The peer will receive the stamp after its first fetch, or with the message.
+			// The stamp is sent once this node has fetched the peer's subscriptions, or else with the message.
 		case !x.getsAllStamps(p):
 		case p.presence == alive:
 			// The peer does not subscribe, but may retain an older message on the topic.

@@ -107,7 +107,7 @@ type Subscription struct {
 
 	mu         sync.Mutex
 	queue      []*run
-	pushed     uint64 // total number of batches ever queued
+	pushed     uint64 // total number of runs ever queued
 	bytes      int
 	unreported int // messages dropped from the head of the queue and not yet reported
 	running    int // running group handlers
