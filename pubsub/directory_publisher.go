@@ -17,9 +17,10 @@ import (
 // homes that returns the nodes that may subscribe to it. Publish waits briefly for that response. If the response is
 // late, the publisher buffers the topic's messages for any subscribers that the directory reports later.
 
-// A publisher declares up to spareTopics topics individually, plus two for each peer. Further topics are merged into
-// prefixes, so that single-use topics such as "orders.12345" do not each cost a round trip. The limit grows with the
-// peers so that topics that each have a different subscriber are not merged.
+// A publisher declares up to spareTopics topics individually, plus two for each peer, but at most
+// wiring.MaxDeclaredTopics. Further topics are merged into prefixes, so that single-use topics such as "orders.12345"
+// do not each cost a round trip. The limit grows with the peers so that topics that each have a different subscriber
+// are not merged.
 const spareTopics = 32
 
 // topicIdleTime is how long a topic must be unused before it can be withdrawn in favor of a new one. Use is only
@@ -249,8 +250,8 @@ func (x *publisher) noteSubscriberLocked(i instance, revision uint64) {
 	x.startFetchingLocked(p)
 }
 
-// deferFetchLocked delays the first fetch from a new subscriber by a random time, because the homes report the
-// subscriber to all publishers of a large fleet simultaneously. The delay limits the subscriber to about 300
+// deferFetchLocked delays the first fetch of a new subscriber's subscriptions by a random time, because the homes
+// report the subscriber to all publishers of a large fleet simultaneously. The delay limits the subscriber to about 300
 // connections per second, after an initial burst of one second's worth.
 func (x *publisher) deferFetchLocked(p *peer) {
 	if p.maybeStale || len(p.held.messages) > 0 {

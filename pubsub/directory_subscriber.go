@@ -26,8 +26,8 @@ type publisherSearch struct {
 	lacking             []string
 }
 
-// requestSearchLocked schedules a directory search for the publishers that match selectors, which are then asked to
-// fetch revision. x.mu is held.
+// requestSearchLocked schedules a directory search for the publishers that match selectors. Those publishers are then
+// notified until they have the given revision of this node's subscriptions. x.mu is held.
 func (x *interest) requestSearchLocked(revision uint64, selectors ...selector) {
 	s := &x.search
 	if s.changed == nil {

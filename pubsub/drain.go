@@ -11,8 +11,8 @@ import (
 )
 
 const (
-	// drainReserve is the part of a drain's timeout that handlers cannot use. It allows the final results and
-	// published messages to be sent even if a handler is stuck.
+	// drainReserve is the part of a drain's timeout that handlers cannot use, capped at 5% of that timeout. It allows
+	// the final results and published messages to be sent even if a handler is stuck.
 	drainReserve = 250 * time.Millisecond
 
 	// cancelGrace is how long a drain waits for cancelled handlers to return after its context is done.
@@ -57,7 +57,7 @@ func (x *subscriber) drain(ctx context.Context, othersAreIdle func() bool) error
 
 	grace := cancelGrace
 	if end, ok := ctx.Deadline(); ok && ctx.Err() == nil {
-		// Cancelled handlers get half of drainReserve to return. The other half is for delivering their results.
+		// Cancelled handlers get half of the reserved time to return. The other half is for delivering their results.
 		grace = max(grace, min(time.Until(end), drainReserve)/2)
 	}
 	err := abortSubscriptions(context.Cause(handling), grace, all...)
@@ -86,9 +86,9 @@ func (x *subscriber) withdrawAll(ctx context.Context, subs []*Subscription) {
 	}
 }
 
-// Drain calls Unsubscribe and waits until the queued messages have been handled. If ctx is done first, Drain
-// closes the subscription, reports the number of unhandled messages to [OnLagged], and returns a
-// [*DrainError]. It must not be called from a handler.
+// Drain calls Unsubscribe and waits until the queued messages have been handled. If ctx is done first, Drain closes the
+// subscription and returns a [*DrainError]. Outside of groups, it also reports the number of unhandled messages to
+// [OnLagged]. It must not be called from a handler.
 func (s *Subscription) Drain(ctx context.Context) error {
 	s.Unsubscribe()
 	if awaitClosed(ctx, s) {
@@ -156,7 +156,7 @@ func (s *Subscription) abort() (handlers int) {
 type unhandledCount struct {
 	isAborted bool // a drain aborted the subscription; messages dropped by Close are not reported
 	dropped   int  // messages dropped since the subscription was closed
-	current   int  // messages in the batch that is being handled
+	current   int  // messages in the run that is being handled
 
 	// isUpperBound is set if current may include handled messages. Messages are counted individually only after
 	// Unsubscribe or Topics.Drain, because doing so slows down delivery.

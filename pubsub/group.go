@@ -144,7 +144,7 @@ func (x *publisher) withdrawJob(j *groupJob) {
 	}
 }
 
-// pull sends the oldest job of b. The Messenger calls it when a group member has a free handler slot, which claim
+// pull sends the oldest job of b. The Messenger calls it after choosing a group member for the job, which claim
 // identifies.
 func (x *publisher) pull(b *groupBacklog, claim *unicast.Claim) {
 	if !x.pulls.Enter() {

@@ -101,7 +101,7 @@ func (g *groupRoute) backlogFor(j *groupJob) (key backlogKey, members []*peer, e
 }
 
 // A groupBacklog queues the jobs that can go to the same subscriptions on the same group members. The Messenger takes a
-// job whenever one of those members has a free handler slot.
+// job whenever one of those members can accept it.
 type groupBacklog struct {
 	key     backlogKey
 	members []string
@@ -226,8 +226,8 @@ func (b *groupBacklog) offer() {
 	}
 }
 
-// takeOldestLocked removes and returns the oldest job of b after the feed has found a free slot. It returns nil if
-// all jobs have since been moved or dropped.
+// takeOldestLocked removes and returns the oldest job of b after the feed has chosen a member. It returns nil if all
+// jobs have since been moved or dropped.
 func (x *publisher) takeOldestLocked(b *groupBacklog) *groupJob {
 	b.offered--
 	defer b.offer()

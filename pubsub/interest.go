@@ -244,7 +244,8 @@ func (x *interest) addedSinceLocked(revision uint64) (added []codec.TopicSelecto
 	return added
 }
 
-// addLeaseLocked records that an observer may use revision for d, and returns the expiry time. x.mu is held.
+// addLeaseLocked records that an observer may keep using the given revision of this node's subscriptions for d, and
+// returns the expiry time. x.mu is held.
 func (x *interest) addLeaseLocked(revision uint64, d time.Duration) time.Time {
 	now := time.Now()
 	until := now.Add(d)

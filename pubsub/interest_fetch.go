@@ -15,7 +15,7 @@ import (
 
 // peerInterest is a publisher's cached copy of one peer's subscriptions.
 type peerInterest struct {
-	have, want    uint64 // the fetched revision (0 before the first fetch) and the latest announced one
+	have, want    uint64 // the revision of the cached subscriptions (0 if none), and the latest one announced
 	selectors     map[selector]uint64
 	index         pattern.Index[selector]
 	selectorBytes int
@@ -119,8 +119,8 @@ func (x *publisher) interestWaitLocked(began time.Time) (pause time.Duration) {
 // one unreachable member would make every receipt incomplete. A peer is exempted only after gossip or the rendezvous
 // nodes should have identified it as a subscriber. The fetch from the peer continues.
 func (x *publisher) exemptSilentPeersLocked() {
-	// A single unresponsive peer can be exempted without waiting for gossip. A subscriber contacts two rendezvous nodes
-	// before Known returns, so if the peer had subscribed, another node would have reported it.
+	// A single unresponsive peer can be exempted without waiting for gossip. A subscriber contacts at least two
+	// rendezvous nodes before Known returns, so if the peer had subscribed, another node would have reported it.
 	isAlone := len(x.lacking) == 1 && len(x.peers) > 1
 	for p, since := range x.lacking {
 		if p.offers || len(p.selectors) > 0 || p.presence != alive || p.instance == x.self() {
@@ -183,8 +183,8 @@ func (x *publisher) announce(i instance, revision uint64) *peer {
 	return p
 }
 
-// serveNotify handles a subscriber's change notification. It returns nil once this node routes messages according to
-// that revision.
+// serveNotify handles a subscriber's change notification. It returns nil once this node has fetched the given revision
+// of that subscriber's subscriptions.
 func (x *publisher) serveNotify(ctx context.Context, from instance, revision uint64) error {
 	p := x.announce(from, revision)
 	x.mu.Lock()

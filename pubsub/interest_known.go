@@ -13,7 +13,7 @@ import (
 )
 
 const (
-	// The intervals between calls to sweepLocked, and between polls in Known, grow with the number of publishers. That
+	// The intervals between sweeps in sweepLocked, and between polls in Known, grow with the number of publishers. That
 	// keeps the CPU share of these scans constant.
 	sweepGapPerPublisher = 10 * time.Millisecond
 	pollGapPerPublisher  = 20 * time.Microsecond
@@ -24,10 +24,10 @@ const (
 // A watcher is a publisher that is notified when this node's subscriptions change.
 type watcher struct {
 	contact
-	needed    uint64 // the revision that the publisher must fetch
+	needed    uint64 // the revision of this node's subscriptions that the publisher must fetch
 	confirmed uint64 // the revision that the publisher is known to have
 
-	fetched chan struct{} // closed on the publisher's first fetch
+	fetched chan struct{} // closed when the publisher first fetches this node's subscriptions
 }
 
 // Known blocks until every publisher among the live members sends to this subscription. The guarantee extends

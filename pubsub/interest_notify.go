@@ -11,8 +11,8 @@ import (
 
 const (
 	// These constants set the minimum interval between two notifications to one publisher. Changes within that interval
-	// are batched. The interval grows with the number of publishers, so that a node sends fewer than 2,000
-	// notifications per second.
+	// share one notification. The interval grows with the number of publishers, so that a node averages fewer than
+	// 2,000 notifications per second.
 	minGap          = 10 * time.Millisecond
 	gapPerPublisher = 500 * time.Microsecond
 
@@ -28,13 +28,14 @@ const (
 	slowContact      = time.Second // a notification this slow suggests a retransmitted SYN
 	slowContactPause = 20 * time.Second
 
-	// confirmationTime is how long a notification is delayed after a leaf's first fetch. The leaf may confirm the
-	// revision with a second fetch in that time, which makes the notification unnecessary. Leaves of older releases
-	// send that fetch only in a large fleet.
+	// confirmationTime is how long awaitFirstContact delays a waiting notification after the leaf has first fetched
+	// this node's subscriptions. The leaf may confirm them with a second fetch in that time, which makes the
+	// notification unnecessary. Leaves of older releases send that fetch only in a large fleet.
 	confirmationTime = 200 * time.Millisecond
 )
 
-// requireLocked starts notifying w until it confirms revision. x.mu is held.
+// requireLocked starts notifying w until it confirms that it has the given revision of this node's subscriptions. x.mu
+// is held.
 func (x *interest) requireLocked(w *watcher, revision uint64) {
 	w.needed = max(w.needed, revision)
 	if _, isNotifying := x.unconfirmed[w]; !isNotifying && w.confirmed < w.needed && x.tasks.Start(func() { x.notify(w) }) {
@@ -43,7 +44,7 @@ func (x *interest) requireLocked(w *watcher, revision uint64) {
 }
 
 // paceLeaf rate-limits notifications to leaves while many notifications are pending. It skips the pause if w confirms
-// its revision while waiting for x.leafPacer.
+// this node's subscriptions while waiting for x.leafPacer.
 func (x *interest) paceLeaf(w *watcher) {
 	if !x.needsPacing(w) || !x.leafPacer.acquire(x.notifying) {
 		return
@@ -60,8 +61,8 @@ func (x *interest) needsPacing(w *watcher) bool {
 	return len(x.unconfirmed) > promptLeaves && x.isDueLeafLocked(w)
 }
 
-// isDueLeafLocked reports whether w is a live leaf that uses the topic directory and has yet to confirm a revision.
-// x.mu is held.
+// isDueLeafLocked reports whether w is a live leaf that uses the topic directory and has yet to confirm a subscription
+// change. x.mu is held.
 func (x *interest) isDueLeafLocked(w *watcher) bool {
 	if x.selective[w.instance] == nil || w.confirmed >= w.needed {
 		return false
@@ -69,7 +70,7 @@ func (x *interest) isDueLeafLocked(w *watcher) bool {
 	return x.deps.leaves.IsLeaf(w.name) && x.presenceOf(w.instance) == alive
 }
 
-// noteFetchLocked records that w has connected to this node. x.mu is held.
+// noteFetchLocked records that w has fetched this node's subscriptions. x.mu is held.
 func (w *watcher) noteFetchLocked() {
 	select {
 	case <-w.fetched:

@@ -18,8 +18,8 @@ const (
 	// measureEvery limits how often a peer's connection statistics are read, because that takes system calls.
 	measureEvery = 100 * time.Millisecond
 
-	// spareBytes is how much of the memory budget must be free for a queue to accept a message. It must exceed what a
-	// budget.Account reserves in advance, or the check would always pass.
+	// A non-empty queue accepts a message only if the memory budget would let the queue grow by spareBytes. The value
+	// must exceed what a budget.Account reserves in advance, or the check would always pass.
 	spareBytes = 80 << 10
 )
 
@@ -50,8 +50,9 @@ type plan struct {
 	isUnconfirmed bool // the topic directory has not reported all subscribers of the topic
 }
 
-// awaitPlanLocked waits for pending subscription fetches and for queue space, and then stores the plan for a message of
-// size bytes in *to. It releases x.mu while it waits. Returning the plan instead would slow Publish down by 10%.
+// awaitPlanLocked waits until the peers' subscriptions have been fetched and the queues have space, or those waits time
+// out. It then stores the plan for a message of size bytes in *to. It releases x.mu while it waits. Returning the plan
+// instead would slow Publish down by 10%.
 func (x *publisher) awaitPlanLocked(ctx context.Context, to *plan, h *codec.TopicHead, size int, isAcked bool) error {
 	// A topic with a cached route has already been validated.
 	if x.knownRouteLocked(h.Topic) == nil {

@@ -49,7 +49,7 @@ type publisher struct {
 	latest    *route // the most recently used entry of routes, or nil
 	groups    map[string]*groupQueue
 	kept      keptMessages
-	number    uint64         // last number assigned to a batch, job, ack or waiter
+	number    uint64         // last number assigned to a batch, job, held message, ack or waiter
 	progress  await.Notifier // signaled when a fetch or a queue makes progress
 	stats     Stats
 
@@ -66,7 +66,7 @@ type publisher struct {
 
 	started bool    // rendezvous nodes have been chosen
 	digest  uint64  // hash of the live non-leaf members when the rendezvous nodes were chosen
-	relied  []*peer // rendezvous nodes relied on to report existing subscribers; nil if all members are asked instead
+	relied  []*peer // rendezvous nodes relied on to report existing subscribers; nil if there are none
 }
 
 // A peer holds a publisher's state for one node instance that may subscribe.
@@ -81,7 +81,7 @@ type peer struct {
 	awaitedResults
 	held heldMessages
 
-	heldThrough uint64 // number of the last message copied from declaredTopics.held
+	heldThrough uint64 // the messages in declaredTopics.held up to this number have been copied to held
 }
 
 func (x *publisher) init(t *Topics) {

@@ -96,8 +96,9 @@ func (x *publisher) queueLocked(p *peer, h *codec.TopicHead, body []byte, kept *
 	return b, nil
 }
 
-// joinRunLocked is the fast path of queueLocked, which most messages of a burst take. It appends a message to the
-// last run of p if the heads are equal and the buffer has capacity, and reports whether it did so.
+// joinRunLocked is the fast path of queueLocked, which most messages of a burst take. It appends only the body to p's
+// last unsent batch, and reports whether it did so. That requires spare capacity, and the same head as the previous
+// message.
 func (x *publisher) joinRunLocked(p *peer, h *codec.TopicHead, body []byte) bool {
 	if len(p.batches) == p.sent || p.gaps != nil || checkSize(body, p.maxCall) != nil {
 		return false
@@ -248,7 +249,7 @@ func (q *sendQueue) noteGap(topic string, count int) {
 // queueGapsLocked queues reports of how many messages were dropped for p. It then resends the dropped messages that are
 // still retained.
 func (x *publisher) queueGapsLocked(p *peer) {
-	if p.gaps == nil || p.have == 0 { // before the first fetch, the peer's formats and size limit are unknown
+	if p.gaps == nil || p.have == 0 { // the peer's formats and size limit arrive with its subscriptions
 		return
 	}
 	gaps := p.gaps

@@ -11,9 +11,9 @@ import (
 )
 
 // Each retained message has a stamp, which is its publication time. Two mechanisms make the latest message win when
-// several nodes retain the same topic. First, a node that starts retaining a topic sends the stamp to all its peers,
-// which discard any older message. Second, because not all nodes are peers, a subscription ignores messages that are
-// older than the last value it received.
+// several nodes retain the same topic. First, a node that starts retaining a topic sends the stamp to its peers (see
+// getsAllStamps), which discard any older message. Second, because not all nodes receive the stamp, a subscription
+// ignores messages that are older than the last value it received.
 
 type keptMessages struct {
 	all   []*keptMessage // oldest first; includes up to MaxKept tombstones
@@ -113,8 +113,8 @@ func (x *publisher) keepLocked(h codec.TopicHead, body []byte, route *route) (*k
 		m.scheduleReplay(p)
 	}
 	if !isNew {
-		// No stamp needs to be sent. The peers received one when this node started retaining the topic, and discarded
-		// their older messages.
+		// No timestamp needs to be sent. The peers received one when this node started retaining the topic, and
+		// discarded their older messages.
 		return m, nil
 	}
 	for _, p := range x.peers {
@@ -150,8 +150,8 @@ func (x *publisher) supersede(topic string, stamp uint64) {
 	}
 }
 
-// replayKeptLocked sends the retained messages to the subscriptions that p added after the given revision. After the
-// first fetch, p also receives the timestamps of the other retained messages.
+// replayKeptLocked sends the retained messages to the subscriptions that p added after revision had. If had is 0, p is
+// new to this node, and may also be sent the timestamps of the other retained messages.
 func (x *publisher) replayKeptLocked(p *peer, had uint64) {
 	for _, m := range x.kept.all {
 		isWanted := p.subscribesTo(m.head.Topic, had)
@@ -191,7 +191,7 @@ func (x *publisher) replayMissedLocked(p *peer) {
 func (x *publisher) queueStampLocked(p *peer, m *keptMessage, after uint64) {
 	switch {
 	case !x.mayReceive(p, "", m.head.Topic):
-		// Even a stamp would reveal a topic that the policy denies the peer.
+		// Even a timestamp would reveal a topic that the policy denies the peer.
 	case x.hasSpaceLocked(p, 0):
 		x.appendStampLocked(p, m, after)
 	default:
@@ -202,7 +202,8 @@ func (x *publisher) queueStampLocked(p *peer, m *keptMessage, after uint64) {
 // appendStampLocked sends p the timestamp of m without a body. If p has a matching subscription newer than the given
 // revision, m must be a tombstone, because that subscription reads the empty body as one.
 func (x *publisher) appendStampLocked(p *peer, m *keptMessage, after uint64) {
-	// Older releases cannot decode stamps. A peer that has not been fetched yet receives them after the fetch.
+	// Older releases cannot decode timestamps. If this node has not fetched p's subscriptions yet, replayKeptLocked
+	// sends the timestamp afterward.
 	if p.extended && p.have != 0 {
 		h := m.head
 		h.After = after
@@ -210,7 +211,7 @@ func (x *publisher) appendStampLocked(p *peer, m *keptMessage, after uint64) {
 	}
 }
 
-// maxValues is how many topics a subscription remembers stamps for. Beyond that, it evicts an arbitrary topic.
+// maxValues is how many topics a subscription remembers timestamps for. Beyond that, it evicts an arbitrary topic.
 const maxValues = 16 * MaxKept
 
 // latestValues records, by topic, the latest retained message that a subscription has received.

@@ -73,7 +73,7 @@ func (x *subscriber) shrinkFullestLocked() bool {
 	return true
 }
 
-// fullestLocked returns the subscription with the longest queue, or nil if all are empty. x.mu is held.
+// fullestLocked returns the subscription with the most queued bytes, or nil if all queues are empty. x.mu is held.
 func (x *subscriber) fullestLocked() (fullest *Subscription, bytes int) {
 	for _, e := range x.entries {
 		for _, s := range e.subs {

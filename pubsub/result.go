@@ -18,7 +18,7 @@ import (
 const (
 	maxResultBytes = 4 << 20         // ready results per publisher instance; the oldest are evicted first
 	resultWait     = 5 * time.Second // limit on a long poll for results, in case its caller is gone
-	resultTime     = time.Minute     // minimum time for which an uncollected result is kept
+	resultTime     = time.Minute     // minimum time for which an uncollected result is kept, unless it is evicted
 
 	// maxCollectable limits the stored results for publishers of older releases, which request each result separately.
 	// One publisher may use a sixteenth of the limit.

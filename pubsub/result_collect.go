@@ -19,7 +19,7 @@ const maxCollects = 64
 // the others.
 type awaitedResults struct {
 	awaited        map[uint64]*awaitedResult // keyed by the message's ack number
-	confirmed      uint64                    // number of results received from the peer
+	confirmed      uint64                    // sequence number of the next result expected from the peer
 	stopCollecting context.CancelFunc        // nil unless collect is running
 
 	collects semaphore // limits requests to a peer that does not batch results; nil until needed

@@ -5,14 +5,14 @@ import "sync/atomic"
 // Stats holds a node's counters since Open, and its current state.
 type Stats struct {
 	Published  uint64 // messages that Publish accepted
-	Incomplete uint64 // messages published while a member's subscriptions were unknown
+	Incomplete uint64 // messages whose Receipt.Lacking was not empty
 	Sent       uint64 // copies delivered to a node or a group
 	Dropped    uint64 // copies dropped because the queue was full, or the receiver was down, went away or remained unknown
 	Fetches    uint64 // requests for a member's subscriptions
 	Notified   uint64 // notifications of this node's subscriptions sent to publishers and rendezvous nodes
 
 	Received  uint64 // copies that arrived for a subscription
-	Unmatched uint64 // copies that arrived after the last matching subscription was closed
+	Unmatched uint64 // copies that arrived after the last matching subscription was closed, or during shutdown
 	Forbidden uint64 // copies that this node's policy rejected
 	Handled   uint64 // handler calls that returned nil
 	Failed    uint64 // handler calls that failed

@@ -93,7 +93,7 @@ type Subscription struct {
 	onLagged      func(int)
 	parallel      int // written with subscriber.mu and mu held
 	borrows       bool
-	revision      uint64 // the node's subscription revision after this subscription was added
+	revision      uint64 // the revision of this node's subscriptions after this one was added
 	era           uint64 // the directory's Era when publishers were last searched for; guarded by interest.mu
 
 	awaitConsumer func(context.Context) // see topicsAPI.AwaitConsumer; may be nil
@@ -334,7 +334,7 @@ func (s *Subscription) reportMissed(missed int) {
 // errors.Is, but == distinguishes it from an ErrUnseen that a handler returns.
 var errUnsubscribed = fmt.Errorf("%w", ErrUnseen)
 
-// A cursor holds the messages of a batch that have not been passed to the handler yet.
+// A cursor holds the messages of a run that have not been passed to the handler yet.
 type cursor struct {
 	bodies []byte
 	count  int

@@ -18,7 +18,7 @@ type subscriber struct {
 	*Topics
 	memory *budget.Shared // charged for the queues of all subscriptions, which share their messages
 
-	// finishing is cancelled when Drain stops waiting for the handlers; see serveResults.
+	// finishing is cancelled by Close, or when Drain stops waiting for the handlers; see serveResults.
 	finishing context.Context
 	finish    context.CancelFunc
 
