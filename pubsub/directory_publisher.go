@@ -251,8 +251,8 @@ func (x *publisher) noteSubscriberLocked(i instance, revision uint64) {
 }
 
 // deferFetchLocked delays the first fetch of a new subscriber's subscriptions by a random time, because the homes
-// report the subscriber to all publishers of a large fleet simultaneously. The delay limits the subscriber to about 300
-// connections per second, after an initial burst of one second's worth.
+// report the subscriber to all publishers of a large fleet simultaneously. The maximum delay grows with the number of
+// leaves per home, by about 6 ms each. It is reduced by one second to allow an initial burst of connections.
 func (x *publisher) deferFetchLocked(p *peer) {
 	if p.maybeStale || len(p.held.messages) > 0 {
 		// Do not delay: a Publish is already waiting for p, because another home reported p earlier.
