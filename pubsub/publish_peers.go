@@ -286,8 +286,9 @@ func (x *publisher) findPeersLocked(live map[string]bool, departures bool) {
 			steady = append(steady, p)
 		}
 	}
-	// Only the first set of rendezvous nodes has to reply, because it reports the subscribers that predate this node's
-	// first Publish. Later subscribers discover this node and notify it directly.
+	// Rendezvous nodes are chosen again when the membership changes, but this node waits only for the initial ones.
+	// They report the subscribers that predate its first Publish. Later subscribers discover this node and notify it
+	// directly.
 	if !x.started {
 		x.started = true
 		x.relyOnLocked(steady)
