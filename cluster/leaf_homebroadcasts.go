@@ -75,7 +75,7 @@ func (c *client) appendBroadcasts(b []byte, stream *mlnet.ControlStream) []byte 
 	return b
 }
 
-// q.mu is held.
+// wakeAfter is called with q.mu held.
 func (q *broadcastQueue) wakeAfter(delay time.Duration, conn *control.Conn) {
 	if q.poll == nil {
 		q.poll = time.AfterFunc(delay, conn.Wake)
