@@ -12,7 +12,7 @@ import (
 	"github.com/parley-mesh/parley/internal/await"
 )
 
-// rounds runs the gossip rounds in place of memberlist: in each interval, it sends a packet to a few random members.
+// rounds runs the gossip rounds instead of memberlist: in each interval, it sends a packet to a few random members.
 // memberlist's own gossip ticker is disabled, because it fires five times per second even when there is nothing to
 // send.
 //

@@ -14,7 +14,7 @@ import (
 
 const (
 	idleConns  = 3               // per voter
-	rpcTimeout = 2 * time.Second // raft's shutdown waits for calls and must fit in half of Config.Grace
+	rpcTimeout = 2 * time.Second // must stay below half of Config.Grace, because Raft's shutdown waits for RPCs in flight
 )
 
 // address is a net.Addr of the form NODE/LISTENER. It stays valid when a node moves to another host or port.
