@@ -220,7 +220,7 @@ func slow(w *world, rnd *rand.Rand) (string, time.Duration, func()) {
 func thin(w *world, rnd *rand.Rand) (string, time.Duration, func()) {
 	a := rnd.IntN(nodes)
 	f := simnet.Fault{Rate: 200_000 + rnd.Int64N(1_800_000), Buffer: upTo(rnd, 2*time.Second), Latency: upTo(rnd, 750*time.Millisecond)}
-	return w.onLinks(rnd, fmt.Sprintf("thin link at %s: %d kbit/s, %v one way, a buffer of %v", w.slots[a].name, f.Rate/1000, f.Latency, f.Buffer), f,
+	return w.onLinks(rnd, fmt.Sprintf("low-bandwidth link at %s: %d kbit/s, %v one way, a buffer of %v", w.slots[a].name, f.Rate/1000, f.Latency, f.Buffer), f,
 		func(from, to int) bool { return from == a || to == a })
 }
 
