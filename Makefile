@@ -1,6 +1,6 @@
 # "make" lists the targets. A variable can be set on the command line: make sim SEEDS=50
 
-# Empty means the version of the git tag or of a snapshot, and all platforms.
+# Empty means the version of the git tag or the development version, and all platforms.
 VERSION =
 PLATFORMS =
 DIST = dist
@@ -27,7 +27,7 @@ TIMED = PARLEY_TEST_LONG=1 PARLEY_TEST_TIMED=1 go test -tags integration -count=
 
 help:
 	@echo 'make build    build bin/parley'
-	@echo 'make release  archives, deb and rpm packages and checksums in dist/; VERSION=0.4.0 PLATFORMS=linux/amd64'
+	@echo 'make release  archives, deb and rpm packages and checksums in dist/; for one platform, add PLATFORMS=linux/amd64'
 	@echo 'make check    the quick checks: format, vet, imports, links, generated lists, and the root package'
 	@echo 'make test     the quick tests: go test ./...'
 	@echo 'make ci       the gate: what must pass before a change lands, with a fixed seed'

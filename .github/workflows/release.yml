@@ -1,4 +1,4 @@
-# A tag such as v0.4.0 passes the gate, is built, and becomes a GitHub release with its files.
+# A tag such as v1.2.3 passes the gate, is built, and becomes a GitHub release with its files.
 name: release
 
 on:

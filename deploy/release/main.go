@@ -18,7 +18,7 @@ import (
 var allPlatforms = []string{"linux/amd64", "linux/arm64", "linux/arm", "darwin/amd64", "darwin/arm64", "windows/amd64", "windows/arm64"}
 
 func main() {
-	version := flag.String("version", "", "the version, such as 0.3.0 (default: the commit's tag, or the name of a snapshot)")
+	version := flag.String("version", "", "the version, such as 1.2.3 (default: the commit's tag, or a development version)")
 	platforms := flag.String("platforms", "", "some of "+strings.Join(allPlatforms, ",")+" (default: all)")
 	out := flag.String("out", "dist", "the directory for the files; those of a previous release in it are removed")
 	flag.Parse()

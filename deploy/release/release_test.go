@@ -6,6 +6,8 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/parley-mesh/parley/internal/stamp"
 )
 
 func TestVersionComesFromTheTag(t *testing.T) {
@@ -34,22 +36,23 @@ func TestVersionComesFromTheTag(t *testing.T) {
 		t.Skip(err)
 	}
 
+	const snapshot = stamp.Development + ".20260102030405"
 	git("init")
 	write("one")
 	git("add", "file")
 	git("commit", "-m", "one")
-	want("", "0.0.0+snapshot.20260102030405")
+	want("", snapshot)
 	want("v1.2.3-rc.1", "1.2.3-rc.1")
 	git("tag", "v0.3.0")
 	want("", "0.3.0")
 	write("changed")
-	want("", "0.3.0+snapshot.20260102030405")
+	want("", snapshot)
 	git("commit", "-am", "two")
-	want("", "0.3.0+snapshot.20260102030405")
+	want("", snapshot)
 	want("0.4.0", "0.4.0")
 
 	for _, bad := range []string{"0.3", "latest", "0.3.0 x", "../0.3.0"} {
-		if _, err := describeSource(dir, bad); err == nil || !strings.Contains(err.Error(), "VERSION=0.3.0") {
+		if _, err := describeSource(dir, bad); err == nil || !strings.Contains(err.Error(), "VERSION=1.2.3") {
 			t.Errorf("version %q: got %v, want an error with an example", bad, err)
 		}
 	}

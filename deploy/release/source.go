@@ -1,12 +1,13 @@
 package main
 
 import (
-	"cmp"
 	"fmt"
 	"regexp"
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/parley-mesh/parley/internal/stamp"
 )
 
 type source struct {
@@ -20,7 +21,7 @@ type source struct {
 var versionPattern = regexp.MustCompile(`^\d+\.\d+\.\d+(-[0-9A-Za-z]+(\.[0-9A-Za-z]+)*)?$`)
 
 // describeSource describes the git clone in dir. If version is empty, a clean checkout of a tag gets the tag's
-// version. Anything else gets a snapshot version, which package managers sort after the last tag.
+// version. Anything else gets the snapshot version that the go command's build of that commit reports too.
 func describeSource(dir, version string) (source, error) {
 	git := func(args ...string) (string, error) {
 		out, err := output(nil, "git", append([]string{"-C", dir}, args...)...)
@@ -41,15 +42,15 @@ func describeSource(dir, version string) (source, error) {
 	}
 	src := source{commit: commit, time: time.Unix(unix, 0).UTC(), modified: changes != ""}
 
-	// git describe fails if there is no such tag, which is expected.
-	lastTag, _ := git("describe", "--tags", "--match=v[0-9]*", "--abbrev=0")
-	exactTag, _ := git("describe", "--tags", "--match=v[0-9]*", "--exact-match")
-	src.version = strings.TrimPrefix(cmp.Or(version, lastTag, "0.0.0"), "v")
-	if !versionPattern.MatchString(src.version) {
-		return source{}, fmt.Errorf("%q is no version; give one such as VERSION=0.3.0 or VERSION=0.3.0-rc.1", cmp.Or(version, lastTag))
+	if version == "" && !src.modified {
+		version, _ = git("describe", "--tags", "--match=v[0-9]*", "--exact-match") // fails if the commit has no tag
 	}
-	if version == "" && (exactTag == "" || src.modified) {
-		src.version += fmt.Sprintf("+snapshot.%s.g%.7s", src.time.Format("20060102150405"), commit)
+	if version == "" {
+		version = stamp.Snapshot(commit, src.time)
+	}
+	src.version = strings.TrimPrefix(version, "v")
+	if !versionPattern.MatchString(src.version) {
+		return source{}, fmt.Errorf("%q is not a valid version; use one such as VERSION=1.2.3 or VERSION=1.2.3-rc.1", version)
 	}
 	return src, nil
 }

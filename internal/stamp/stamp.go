@@ -1,14 +1,24 @@
-// Package stamp holds the version information that "make release" sets with the linker's -X flag. In any other build
-// the variables are empty, and Go's build information provides the version.
+// Package stamp determines the version of Parley. The program, a node's status report and the release tool all use it,
+// so a commit has the same version however it was built.
 package stamp
 
-// Unversioned is what a node reports as its version if it was built from a source tree without a commit. It includes the
-// upcoming release, so that "parley doctor" can tell such builds of different releases apart.
-const Unversioned = "0.6-devel"
+import (
+	"cmp"
+	"fmt"
+	"regexp"
+	"runtime/debug"
+	"strings"
+	"time"
+)
 
+// Development is the version of sources that have no release tag. It is a pre-release of the next version, so that
+// package managers sort it between the last release and that one. The Python and JavaScript clients declare it too.
+const Development = "0.6.0-dev"
+
+// "make release" sets these variables with the linker's -X flag. In any other build they are empty, and Go's build
+// information provides the version.
 var (
-	// Version is the release version, such as v0.3.0, or a snapshot version, such as
-	// v0.3.0+snapshot.20260102030405.g0123456.
+	// Version is the version with a leading v, such as v0.3.0.
 	Version string
 	Commit  string
 	// Time is the time of the commit, in RFC 3339.
@@ -16,3 +26,86 @@ var (
 	// Modified is "true" if the sources differed from the commit.
 	Modified string
 )
+
+// A Source is the kind of sources from which Parley was built.
+type Source string
+
+const (
+	FromRelease  Source = "release"
+	FromCommit   Source = "commit"   // an untagged commit that the go command downloaded
+	FromCheckout Source = "checkout" // a git clone
+	FromUnknown  Source = "unknown"  // a source tree without version control information
+)
+
+// Build describes the sources of the running program. "parley version --json" prints it.
+type Build struct {
+	Version  string `json:"version"`
+	Source   Source `json:"source"`
+	Commit   string `json:"commit,omitempty"`
+	Time     string `json:"commit_time,omitempty"`
+	Modified bool   `json:"modified,omitempty"` // the sources differed from the commit
+}
+
+// Snapshot returns the version of an untagged commit, such as 0.6.0-dev.20260102030405.g0123456. Later commits sort
+// after earlier ones.
+func Snapshot(commit string, at time.Time) string {
+	return fmt.Sprintf("%s.%s.g%.7s", Development, at.UTC().Format(timeLayout), commit)
+}
+
+// Current describes the Parley module of the running program, which may be another program that embeds a node.
+func Current() Build {
+	if Version == "" {
+		info, _ := debug.ReadBuildInfo()
+		return describe(cmp.Or(info, &debug.BuildInfo{}))
+	}
+	b := Build{Version: Version, Source: FromRelease, Commit: Commit, Time: Time, Modified: Modified == "true"}
+	if strings.HasPrefix(Version, "v"+Development) {
+		b.Source = FromCheckout
+	}
+	return b
+}
+
+const (
+	modulePath = "github.com/parley-mesh/parley"
+	timeLayout = "20060102150405"
+)
+
+// pseudoVersion matches the time and commit in the version that Go gives an untagged commit.
+var pseudoVersion = regexp.MustCompile(`[-.](\d{14})-([0-9a-f]{12})(\+.*)?$`)
+
+func describe(info *debug.BuildInfo) Build {
+	for _, module := range info.Deps {
+		if module.Path == modulePath {
+			// The version control settings describe the embedding program, not Parley.
+			return fromModuleVersion(cmp.Or(module.Replace, module).Version)
+		}
+	}
+	b := fromModuleVersion(info.Main.Version)
+	for _, setting := range info.Settings {
+		switch setting.Key {
+		case "vcs.revision":
+			b.Source, b.Commit = FromCheckout, setting.Value
+		case "vcs.time":
+			b.Time = setting.Value
+		case "vcs.modified":
+			b.Modified = setting.Value == "true"
+		}
+	}
+	return b
+}
+
+func fromModuleVersion(version string) Build {
+	unknown := Build{Version: "v" + Development, Source: FromUnknown}
+	if version == "" || version == "(devel)" {
+		return unknown
+	}
+	found := pseudoVersion.FindStringSubmatch(version)
+	if found == nil {
+		return Build{Version: version, Source: FromRelease}
+	}
+	at, err := time.Parse(timeLayout, found[1])
+	if err != nil {
+		return unknown
+	}
+	return Build{Version: "v" + Snapshot(found[2], at), Source: FromCommit, Commit: found[2], Time: at.Format(time.RFC3339)}
+}

@@ -5,7 +5,6 @@ import (
 	"os"
 	"os/exec"
 	"regexp"
-	"runtime/debug"
 	"slices"
 	"strconv"
 	"strings"
@@ -14,6 +13,7 @@ import (
 
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/control/socket"
+	"github.com/parley-mesh/parley/internal/stamp"
 )
 
 func TestHelpFitsTheTerminal(t *testing.T) {
@@ -120,23 +120,15 @@ func TestManual(t *testing.T) {
 }
 
 func TestVersionNamesItsSource(t *testing.T) {
-	const pseudo = "v0.1.1-0.20260102030405-0123456789ab"
-	checkout := []debug.BuildSetting{
-		{Key: "vcs.revision", Value: "0123456789abcdef"}, {Key: "vcs.time", Value: "2026-01-02T03:04:05Z"}, {Key: "vcs.modified", Value: "true"},
-	}
-	for _, c := range []struct {
-		version  string
-		settings []debug.BuildSetting
-		want     string
-	}{
-		{"v0.2.0", nil, "v0.2.0 (release)"},
-		{pseudo, nil, "(untagged commit 0123456789ab of 2026-01-02)"},
-		{pseudo + "+dirty", checkout, "(checkout at commit 0123456789ab of 2026-01-02, modified)"},
-		{"(devel)", nil, "devel (built from source, commit unknown)"},
+	const commit, at = "0123456789abcdef", "2026-01-02T03:04:05Z"
+	for want, b := range map[string]stamp.Build{
+		"v0.2.0 (release)": {Version: "v0.2.0", Source: stamp.FromRelease},
+		"(untagged commit 0123456789ab of 2026-01-02)":              {Source: stamp.FromCommit, Commit: commit, Time: at},
+		"(checkout at commit 0123456789ab of 2026-01-02, modified)": {Source: stamp.FromCheckout, Commit: commit, Time: at, Modified: true},
+		"(built from source, commit unknown)":                       {Source: stamp.FromUnknown},
 	} {
-		got := describeBuild(&debug.BuildInfo{Main: debug.Module{Version: c.version}, Settings: c.settings}).String()
-		if !strings.Contains(got, c.want) {
-			t.Errorf("got %s, want %s", got, c.want)
+		if got := (build{Build: b}).String(); !strings.Contains(got, want) {
+			t.Errorf("got %s, want %s", got, want)
 		}
 	}
 }

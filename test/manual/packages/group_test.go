@@ -8,7 +8,7 @@ import "testing"
 func startNode(t *testing.T) *machine {
 	need(t, "docker", "debootstrap")
 	m := startMachines(t, "host1")["host1"]
-	m.put(release(t, "0.4.0", "linux/amd64"), deb)
+	m.put(release(t, "", "linux/amd64"), deb)
 	m.must("sudo apt-get install ./" + deb)
 	m.must(`sudo sed -i '1i http = "127.0.0.1:7950"' /etc/parley/agent.toml`) // makes the agent create a token file
 	startAlone(m)

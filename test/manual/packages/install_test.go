@@ -5,12 +5,13 @@ package packages_test
 import (
 	"testing"
 
+	"github.com/parley-mesh/parley/internal/stamp"
 	"github.com/parley-mesh/parley/test/manual/internal/clipboard"
 )
 
 const (
-	deb     = "parley_0.4.0_linux_amd64.deb"
-	nextDeb = "parley_0.4.1_linux_amd64.deb"
+	laterVersion = "99.0.0" // an upgrade from the development version
+	deb          = "parley_*_linux_amd64.deb"
 )
 
 // completeBash is a script that prints the completions that a new bash offers for "parley mem".
@@ -21,7 +22,7 @@ func TestDeb(t *testing.T) {
 	need(t, "docker", "debootstrap")
 	machines := startMachines(t, "host1", "host2", "worker-7", "laptop")
 	host1, host2 := machines["host1"], machines["host2"]
-	dist, next := release(t, "0.4.0", "linux/amd64"), release(t, "0.4.1", "linux/amd64")
+	dist, next := release(t, "", "linux/amd64"), release(t, laterVersion, "linux/amd64")
 
 	for _, m := range machines {
 		m.put(dist, deb, "SHA256SUMS")
@@ -63,13 +64,14 @@ func TestDeb(t *testing.T) {
 	host1.must("echo '# mine' | sudo tee -a /etc/parley/agent.toml")
 	host1.must("sudo parley send --outbox node2 --topic nobody-listens kept")
 	before := host1.agentPID()
-	host1.put(next, nextDeb)
+	host1.must("rm " + deb)
+	host1.put(next, deb)
 	follow(t, machines, stepsOf(t, "Upgrade a package"))
 	if host1.agentPID() == before {
 		t.Error("the upgrade did not restart the agent")
 	}
-	host1.must("sudo parley info", "v0.4.1")
-	host1.must("sudo parley doctor || true", "v0.4.0", "v0.4.1")
+	host1.must("sudo parley info", "v"+laterVersion)
+	host1.must("sudo parley doctor || true", "v"+stamp.Development, "v"+laterVersion)
 	host1.must("systemctl is-enabled parley && grep mine /etc/parley/agent.toml")
 	host2.must("sudo systemctl stop parley && sudo apt-get install --reinstall ./" + deb + " && ! systemctl is-active parley")
 	host2.must("sudo systemctl start parley")
@@ -86,7 +88,7 @@ func TestDeb(t *testing.T) {
 	host2.must("! ls /etc/systemd/system/*.wants/parley.service")
 	follow(t, machines, stepsOf(t, "Remove a package"))
 	host1.must("! pgrep -x parley && ! ls /etc/parley/agent.toml")
-	host1.must("sudo apt-get install ./" + nextDeb + " && sudo systemctl start parley")
+	host1.must("sudo apt-get install ./" + deb + " && sudo systemctl start parley")
 	host1.must("sudo parley outbox ls", "nobody-listens")
 	t.Log("the identity and a stored message survive a purge")
 }
@@ -95,7 +97,7 @@ func TestArchive(t *testing.T) {
 	need(t, "docker", "debootstrap")
 	machines := startMachines(t, "host3")
 	m := machines["host3"]
-	m.put(release(t, "0.4.0", "linux/amd64"), "parley_0.4.0_linux_amd64.tar.gz", "SHA256SUMS")
+	m.put(release(t, "", "linux/amd64"), "parley_*_linux_amd64.tar.gz", "SHA256SUMS")
 	follow(t, machines, stepsOf(t, "From an archive"))
 	m.must("man parley-send", "PARLEY-SEND(1)")
 	m.must(completeBash, "members")
@@ -108,15 +110,15 @@ func TestArchive(t *testing.T) {
 func TestRPM(t *testing.T) {
 	need(t, "docker", "debootstrap")
 	m := startMachines(t, "host1")["host1"]
-	m.put(release(t, "0.4.0", "linux/amd64"), "parley_0.4.0_linux_amd64.rpm")
-	m.put(release(t, "0.4.1", "linux/amd64"), "parley_0.4.1_linux_amd64.rpm")
+	m.put(release(t, "", "linux/amd64"), "parley_*_linux_amd64.rpm")
+	m.put(release(t, laterVersion, "linux/amd64"), "parley_*_linux_amd64.rpm")
 	const rpm = "sudo rpm --force-debian --nodeps " // the rpm database has no record of files from Debian packages
 
-	m.must(rpm+"-i parley_0.4.0_linux_amd64.rpm", "Parley is installed")
+	m.must(rpm+"-i parley_"+stamp.Development+".*.rpm", "Parley is installed")
 	startAlone(m)
 	m.must("echo '# mine' | sudo tee -a /etc/parley/agent.toml")
-	m.must(rpm + "-U parley_0.4.1_linux_amd64.rpm")
-	m.must("sudo parley info", "v0.4.1")
+	m.must(rpm + "-U parley_" + laterVersion + "_linux_amd64.rpm")
+	m.must("sudo parley info", "v"+laterVersion)
 	m.must("systemctl is-enabled parley && grep mine /etc/parley/agent.toml")
 	m.must(rpm+"-e parley", "kept the node's identity", "kept the stored messages")
 	m.must("! pgrep -x parley && ! ls /usr/share/doc/parley && sudo ls /etc/parley/identity/node.key")

@@ -110,12 +110,17 @@ func (m *machine) until(command, want string, accept func(out string) bool) {
 	}
 }
 
-// put copies files or directories from dir on the test host to the user's home directory in the container.
-func (m *machine) put(dir string, names ...string) {
+// put copies files or directories from dir on the test host to the user's home directory in the container. Each
+// pattern must match exactly one name.
+func (m *machine) put(dir string, patterns ...string) {
 	m.t.Helper()
-	for _, name := range names {
-		run(m.t, ".", "docker", "cp", filepath.Join(dir, name), m.container+":"+home)
-		m.must("sudo chown -R " + user + ": " + name)
+	for _, pattern := range patterns {
+		paths, err := filepath.Glob(filepath.Join(dir, pattern))
+		if err != nil || len(paths) != 1 {
+			m.t.Fatalf("%s in %s: got %v, %v; want one file", pattern, dir, paths, err)
+		}
+		run(m.t, ".", "docker", "cp", paths[0], m.container+":"+home)
+		m.must("sudo chown -R " + user + ": " + filepath.Base(paths[0]))
 	}
 }
 

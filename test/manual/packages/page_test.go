@@ -68,7 +68,6 @@ var (
 // Go version may differ, and "..." matches any text.
 func (s step) matches(out string) bool {
 	blur := func(text string) string {
-		text = strings.ReplaceAll(text, "(release, modified)", "(release)") // the clone may have uncommitted changes
 		text = clipboard.Invitation.ReplaceAllString(text, "INVITATION")
 		return spaces.ReplaceAllString(varying.ReplaceAllString(text, "N"), " ")
 	}

@@ -43,7 +43,7 @@ func run(t *testing.T, dir, name string, args ...string) string {
 	return string(out)
 }
 
-// release runs "make release" for a version, and returns the directory that holds the artifacts.
+// release runs "make release" and returns the directory that holds the artifacts. An empty version is that of the commit.
 func release(t *testing.T, version, platforms string) string {
 	t.Helper()
 	dist := t.TempDir()
@@ -62,19 +62,19 @@ func contains(t *testing.T, text string, wants ...string) {
 
 func TestBuildsAreReproducible(t *testing.T) {
 	need(t, "sha256sum")
-	first, second := release(t, "0.4.0", "linux/amd64"), release(t, "0.4.0", "linux/amd64")
+	first, second := release(t, "", "linux/amd64"), release(t, "", "linux/amd64")
 	out := run(t, second, "sha256sum", "--strict", "-c", filepath.Join(first, "SHA256SUMS"))
 	contains(t, out, ".deb: OK", ".rpm: OK", ".tar.gz: OK")
 }
 
 func TestArchivesOfOtherSystems(t *testing.T) {
 	need(t, "sha256sum", "tar", "unzip")
-	dist := release(t, "0.4.0", "darwin/arm64,windows/amd64")
+	dist := release(t, "1.2.3", "darwin/arm64,windows/amd64")
 	run(t, dist, "sha256sum", "--strict", "-c", "SHA256SUMS")
-	run(t, dist, "tar", "-xzf", "parley_0.4.0_darwin_arm64.tar.gz")
-	run(t, dist, "unzip", "-q", "parley_0.4.0_windows_amd64.zip")
+	run(t, dist, "tar", "-xzf", "parley_1.2.3_darwin_arm64.tar.gz")
+	run(t, dist, "unzip", "-q", "parley_1.2.3_windows_amd64.zip")
 	for platform, program := range map[string]string{"darwin_arm64": "parley", "windows_amd64": "parley.exe"} {
-		dir := filepath.Join(dist, "parley_0.4.0_"+platform)
+		dir := filepath.Join(dist, "parley_1.2.3_"+platform)
 		system, arch, _ := strings.Cut(platform, "_")
 		contains(t, run(t, root, "go", "version", "-m", filepath.Join(dir, program)), "GOOS="+system, "GOARCH="+arch)
 		run(t, dir, "ls", "LICENSE", "THIRD-PARTY-LICENSES", "README.md", "docs/start/install.md", "man/parley-ca-issue.1", "completions/parley.ps1")
@@ -83,11 +83,11 @@ func TestArchivesOfOtherSystems(t *testing.T) {
 
 func TestRPMContents(t *testing.T) {
 	need(t, "rpm")
-	dist := release(t, "0.4.0-rc.1", "linux/amd64")
+	dist := release(t, "1.2.3-rc.1", "linux/amd64")
 	query := func(args ...string) string {
-		return run(t, dist, "rpm", append([]string{"-qp", "parley_0.4.0-rc.1_linux_amd64.rpm"}, args...)...)
+		return run(t, dist, "rpm", append([]string{"-qp", "parley_1.2.3-rc.1_linux_amd64.rpm"}, args...)...)
 	}
-	contains(t, query(), "parley-0.4.0~rc.1-1.x86_64") // the tilde makes the release candidate sort before 0.4.0
+	contains(t, query(), "parley-1.2.3~rc.1-1.x86_64") // the tilde makes the release candidate sort before 1.2.3
 	contains(t, query("--queryformat", "[%{FILEMODES:perms} %{FILEUSERNAME} %{FILENAMES} %{FILEFLAGS:fflags}\n]"),
 		"-rwxr-xr-x root /usr/bin/parley ",
 		"-rw-r--r-- root /etc/parley/agent.toml cn\n", // flags: config, noreplace
@@ -101,14 +101,14 @@ func TestRPMContents(t *testing.T) {
 
 func TestLintian(t *testing.T) {
 	need(t, "lintian")
-	dist := release(t, "0.4.0-rc.1", "linux/amd64")
-	t.Log(run(t, dist, "lintian", "--fail-on", "error", "parley_0.4.0-rc.1_linux_amd64.deb"))
+	dist := release(t, "1.2.3-rc.1", "linux/amd64")
+	t.Log(run(t, dist, "lintian", "--fail-on", "error", "parley_1.2.3-rc.1_linux_amd64.deb"))
 }
 
 func TestPackagesFor32BitARM(t *testing.T) {
 	need(t, "dpkg-deb", "rpm", "tar")
-	const name = "parley_0.4.0_linux_arm"
-	dist := release(t, "0.4.0", "linux/arm")
+	const name = "parley_1.2.3_linux_arm"
+	dist := release(t, "1.2.3", "linux/arm")
 	contains(t, run(t, dist, "dpkg-deb", "--field", name+".deb", "Architecture"), "armhf")
 	contains(t, run(t, dist, "rpm", "-qp", name+".rpm"), ".armv6hl")
 	run(t, dist, "tar", "-xzf", name+".tar.gz")

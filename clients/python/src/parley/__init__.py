@@ -20,7 +20,7 @@ from ._messages import Message, Receipt, Reply, Stored
 from ._query import NodeResult
 from ._subscription import Subscription
 
-__version__ = "0.4.0"
+__version__ = "0.6.0-dev"
 
 TimeoutError = _errors.TimeoutError  # not in __all__, where "import *" would hide the built-in class
 
