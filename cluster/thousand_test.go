@@ -17,7 +17,7 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
-// These benchmarks measure the cost of a thousand services on one node. docs/internals/benchmarks.md has results.
+// These benchmarks measure the cost of a thousand services on one node.
 
 const thousand = 1000
 

@@ -8,7 +8,7 @@ import (
 
 // Sending a flood of messages to several peers keeps a CPU busy with write calls, each of which costs as much as
 // hundreds of small messages. The writers therefore pause between writes in order to batch more messages.
-// docs/internals/benchmarks.md has the rates.
+// The peers unicast-1to20 and unicast-20to1 of the benchmark program measure the effect.
 const (
 	floodWrites  = 4 // a flood is at least this many back-to-back writes
 	floodWriters = 3

@@ -71,8 +71,7 @@ func mapWrites(w *world, nodes []node) func(int) int {
 	}
 }
 
-// A busy state must not run repairs while no change is lost. docs/internals/benchmarks.md has the figures that the long
-// form logs.
+// A busy state must not run repairs while no change is lost. The long form logs the traffic of each case.
 func TestBusyStateTraffic(t *testing.T) {
 	for _, tt := range []struct {
 		name     string
