@@ -63,7 +63,7 @@ func TestDeployedNamesAreExported(t *testing.T) {
 
 	selector := regexp.MustCompile(`\b((?:parley|process)_\w+)(\{[^}]*\})?`)
 	matcher := regexp.MustCompile(`(\w+)[!=~]+\\?"([\w|]+)\\?"`)
-	for _, file := range []string{"deploy/grafana/cluster.json", "deploy/grafana/node.json", "deploy/prometheus/alerts.yml", "docs/operations/monitoring.md", "docs/operations/alerts.md"} {
+	for _, file := range []string{"deploy/grafana/cluster.json", "deploy/grafana/node.json", "deploy/prometheus/alerts.yml", "docs/operations/monitoring.md", "docs/operations/troubleshooting.md"} {
 		text := repositoryFile(t, file)
 		if strings.HasSuffix(file, ".json") && !json.Valid([]byte(text)) {
 			t.Errorf("%s is not JSON", file)
@@ -87,10 +87,20 @@ func TestDeployedNamesAreExported(t *testing.T) {
 
 func TestAlertRules(t *testing.T) {
 	t.Parallel()
-	manual, tests := repositoryFile(t, "docs/operations/alerts.md"), repositoryFile(t, "deploy/prometheus/alerts_test.yml")
-	for _, m := range regexp.MustCompile(`alert: (\w+\n)`).FindAllStringSubmatch(repositoryFile(t, "deploy/prometheus/alerts.yml"), -1) {
-		if !strings.Contains(manual, "### "+m[1]) || !strings.Contains(tests, "alertname: "+m[1]) {
-			t.Errorf("no section in the manual, or no test, for %s", m[1])
+	sections := make(map[string]string) // keyed by anchor
+	for _, section := range strings.Split(repositoryFile(t, "docs/operations/troubleshooting.md"), "\n## ")[1:] {
+		title, body, _ := strings.Cut(section, "\n")
+		sections[strings.ReplaceAll(strings.ToLower(title), " ", "-")] = body
+	}
+	runbookURL := regexp.MustCompile(`runbook_url: \S+/docs/operations/troubleshooting\.md#(\S+)`)
+	tests := repositoryFile(t, "deploy/prometheus/alerts_test.yml")
+	for _, rule := range strings.Split(repositoryFile(t, "deploy/prometheus/alerts.yml"), "- alert: ")[1:] {
+		alert, _, _ := strings.Cut(rule, "\n")
+		if m := runbookURL.FindStringSubmatch(rule); m == nil || !strings.Contains(sections[m[1]], "`"+alert+"`") {
+			t.Errorf("the runbook_url of %s does not point to a section that lists it", alert)
+		}
+		if !strings.Contains(tests, "alertname: "+alert+"\n") {
+			t.Errorf("no test for %s", alert)
 		}
 	}
 	checkWith(t, "", "promtool", "test", "rules", "prometheus/alerts_test.yml")

@@ -1,4 +1,4 @@
-# docs/operations/alerts.md has a runbook for each alert. The rules expect one scrape job per cluster.
+# docs/operations/troubleshooting.md is the runbook for these alerts. The rules expect one scrape job per cluster.
 groups:
   - name: parley
     rules:
@@ -8,7 +8,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} cannot be scraped"
-          runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/alerts.md#parleynodedown
+          runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/troubleshooting.md#a-node-is-down-or-missing
 
       # A pod that is gone or Pending is not a target, so it has no "up" series for ParleyNodeDown to match.
       - alert: ParleyNodesMissing
@@ -19,7 +19,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.job }} had {{ $value }} targets and has fewer now"
-          runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/alerts.md#parleynodesmissing
+          runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/troubleshooting.md#a-node-is-down-or-missing
 
       - alert: ParleyNoTargets
         expr: absent(up{job=~"parley.*"})
@@ -27,7 +27,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: Prometheus has no Parley targets
-          runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/alerts.md#parleynotargets
+          runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/troubleshooting.md#a-node-is-down-or-missing
 
       # A sleeping or offline leaf is not a failure. Earlier versions do not export parley_leaves_away, so their
       # count is used only if no node in the job exports it.
@@ -41,7 +41,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "a member of {{ $labels.job }} is listed as failed"
-          runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/alerts.md#parleymemberfailed
+          runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/troubleshooting.md#a-node-is-down-or-missing
 
       # A leaf that has a home lists only the leaves that it uses.
       - alert: ParleyNodeCutOff
@@ -53,7 +53,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} sees at most half of the running nodes"
-          runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/alerts.md#parleynodecutoff
+          runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/troubleshooting.md#a-split-cluster-or-missing-members
 
       # Some member lists fewer members than Prometheus scrapes. Leaves are excluded from both counts.
       - alert: ParleyClusterSplit
@@ -64,7 +64,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "the running members of {{ $labels.job }} do not all list each other"
-          runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/alerts.md#parleyclustersplit
+          runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/troubleshooting.md#a-split-cluster-or-missing-members
 
       - alert: ParleyNodeIsolated
         expr: |
@@ -74,7 +74,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} cannot reach any of its known peers"
-          runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/alerts.md#parleynodeisolated
+          runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/troubleshooting.md#a-split-cluster-or-missing-members
 
       - alert: ParleySeedDead
         expr: |
@@ -84,7 +84,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "a seed of {{ $labels.instance }} is not responding"
-          runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/alerts.md#parleyseeddead
+          runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/troubleshooting.md#a-split-cluster-or-missing-members
 
       - alert: ParleySendsFailing
         expr: |
@@ -94,7 +94,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "over 5% of the messages sent by {{ $labels.instance }} fail"
-          runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/alerts.md#parleysendsfailing
+          runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/troubleshooting.md#sends-fail-or-time-out
 
       - alert: ParleyHandlersFailing
         expr: |
@@ -104,7 +104,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "over 5% of the messages for {{ $labels.instance }} fail or have no listener"
-          runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/alerts.md#parleyhandlersfailing
+          runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/troubleshooting.md#a-handler-fails-or-hangs
 
       - alert: ParleyMessagesLost
         expr: |
@@ -115,7 +115,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} lost messages or created dead letters"
-          runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/alerts.md#parleymessageslost
+          runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/troubleshooting.md#messages-are-lost
 
       - alert: ParleyOutboxStalled
         expr: parley_outbox_oldest_seconds > 600
@@ -123,7 +123,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "a message has waited in the outbox of {{ $labels.instance }} for 15 minutes"
-          runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/alerts.md#parleyoutboxstalled
+          runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/troubleshooting.md#jobs-do-not-run
 
       - alert: ParleyOutboxNoLeader
         expr: max by (job) (parley_replication_has_leader) == 0
@@ -131,7 +131,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "the replicated outbox of {{ $labels.job }} has no leader"
-          runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/alerts.md#parleyoutboxnoleader
+          runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/troubleshooting.md#a-shared-outbox-is-unavailable-or-degraded
 
       - alert: ParleyOutboxDegraded
         expr: |
@@ -140,7 +140,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "a replica of the outbox of {{ $labels.job }} is missing or behind"
-          runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/alerts.md#parleyoutboxdegraded
+          runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/troubleshooting.md#a-shared-outbox-is-unavailable-or-degraded
 
       - alert: ParleyOutboxServerProblem
         expr: parley_replication_problem > 0
@@ -148,7 +148,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "the outbox server {{ $labels.instance }} needs attention"
-          runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/alerts.md#parleyoutboxserverproblem
+          runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/troubleshooting.md#a-shared-outbox-is-unavailable-or-degraded
 
       # The lists differ during a rolling change of the servers.
       - alert: ParleyOutboxListsDiffer
@@ -157,7 +157,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "the nodes of {{ $labels.job }} disagree about --outbox-at"
-          runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/alerts.md#parleyoutboxlistsdiffer
+          runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/troubleshooting.md#a-shared-outbox-is-unavailable-or-degraded
 
       - alert: ParleyLimitNear
         expr: parley_limit_used / parley_limit > 0.8
@@ -165,7 +165,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} uses over 80% of the limit {{ $labels.limit }}"
-          runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/alerts.md#parleylimitnear
+          runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/troubleshooting.md#a-node-runs-out-of-resources
 
       - alert: ParleyAuthenticationFailing
         expr: |
@@ -175,7 +175,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} and a peer have mismatched keys or certificates"
-          runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/alerts.md#parleyauthenticationfailing
+          runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/troubleshooting.md#a-node-is-rejected
 
       - alert: ParleyCertificateExpiring
         expr: |
@@ -186,7 +186,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "the certificate of {{ $labels.instance }} expires within a week"
-          runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/alerts.md#parleycertificateexpiring
+          runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/troubleshooting.md#a-certificate-is-expiring
 
       - alert: ParleyRenewalOverdue
         expr: parley_certificate_renewal_overdue == 1
@@ -194,7 +194,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "the certificate of {{ $labels.instance }} is not being renewed"
-          runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/alerts.md#parleyrenewaloverdue
+          runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/troubleshooting.md#a-certificate-is-expiring
 
       - alert: ParleyAuthorityExpiring
         expr: parley_authority_expiry_seconds < 30 * 86400
@@ -202,7 +202,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "the CA of {{ $labels.instance }} expires within 30 days"
-          runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/alerts.md#parleyauthorityexpiring
+          runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/troubleshooting.md#a-certificate-is-expiring
 
       - alert: ParleyHandlerCrashing
         expr: max by (job, instance) (parley_handlers_troubled{trouble="crashing"}) > 0
@@ -210,7 +210,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "a handler of {{ $labels.instance }} cannot start or keeps crashing"
-          runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/alerts.md#parleyhandlercrashing
+          runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/troubleshooting.md#a-handler-fails-or-hangs
 
       # An event handler that keeps failing or hangs counts as "failing".
       - alert: ParleyHandlerStuck
@@ -219,7 +219,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "a handler of {{ $labels.instance }} keeps failing or deferring its messages or events"
-          runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/alerts.md#parleyhandlerstuck
+          runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/troubleshooting.md#a-handler-fails-or-hangs
 
       - alert: ParleyHandlerFrozen
         expr: max by (job, instance) (parley_handlers_troubled{trouble="frozen"}) > 0
@@ -227,7 +227,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "a listener of {{ $labels.instance }} is suspended, or all of its slots are stuck"
-          runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/alerts.md#parleyhandlerfrozen
+          runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/troubleshooting.md#a-handler-fails-or-hangs
 
       - alert: ParleyDeadLetters
         expr: max by (job, instance) (parley_outbox_messages{state="dead"}) > 0
@@ -235,7 +235,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "the outbox of {{ $labels.instance }} has dead letters"
-          runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/alerts.md#parleydeadletters
+          runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/troubleshooting.md#jobs-do-not-run
 
       - alert: ParleyDiskNearlyFull
         expr: parley_disk_free_bytes < 2^30 and parley_disk_free_bytes < parley_disk_size_bytes / 10
@@ -243,7 +243,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "the data directory of {{ $labels.instance }} is nearly full"
-          runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/alerts.md#parleydisknearlyfull
+          runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/troubleshooting.md#a-node-runs-out-of-resources
 
       - alert: ParleyStoreFailing
         expr: max by (job, instance, store) (parley_store_faults{fault=~"disabled|write_error"}) > 0
@@ -251,7 +251,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} cannot write to its {{ $labels.store }}"
-          runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/alerts.md#parleystorefailing
+          runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/troubleshooting.md#damaged-files-and-failing-writes
 
       - alert: ParleyStoreDamaged
         expr: max by (job, instance, store) (parley_store_faults{fault="damaged"}) > 0
@@ -259,7 +259,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} found corruption in its {{ $labels.store }}"
-          runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/alerts.md#parleystoredamaged
+          runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/troubleshooting.md#damaged-files-and-failing-writes
 
       - alert: ParleyReloadRefused
         expr: parley_reload_refused > 0
@@ -267,7 +267,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} failed to reload and is running with its old configuration"
-          runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/alerts.md#parleyreloadrefused
+          runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/troubleshooting.md#configurations-or-versions-differ
 
       - alert: ParleyPolicyRejecting
         expr: |
@@ -280,4 +280,4 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "the policy of {{ $labels.instance }} keeps rejecting messages or connections"
-          runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/alerts.md#parleypolicyrejecting
+          runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/troubleshooting.md#the-policy-rejects-too-much-or-too-little

@@ -13,7 +13,7 @@ tests:
           - exp_labels: {severity: critical, job: parley, instance: bad}
             exp_annotations:
               summary: bad cannot be scraped
-              runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/alerts.md#parleynodedown
+              runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/troubleshooting.md#a-node-is-down-or-missing
 
   - interval: 1m
     input_series: # parley loses one pod permanently, and parley2 restarts one; later all are gone
@@ -27,7 +27,7 @@ tests:
           - exp_labels: {severity: warning, job: parley}
             exp_annotations:
               summary: parley had 2 targets and has fewer now
-              runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/alerts.md#parleynodesmissing
+              runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/troubleshooting.md#a-node-is-down-or-missing
       - alertname: ParleyNoTargets
         eval_time: 20m
       - alertname: ParleyNoTargets
@@ -36,7 +36,7 @@ tests:
           - exp_labels: {severity: critical}
             exp_annotations:
               summary: Prometheus has no Parley targets
-              runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/alerts.md#parleynotargets
+              runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/troubleshooting.md#a-node-is-down-or-missing
 
   - interval: 1m
     input_series:
@@ -54,11 +54,11 @@ tests:
           - exp_labels: {severity: warning, job: parley}
             exp_annotations:
               summary: a member of parley is listed as failed
-              runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/alerts.md#parleymemberfailed
+              runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/troubleshooting.md#a-node-is-down-or-missing
           - exp_labels: {severity: warning, job: parley4}
             exp_annotations:
               summary: a member of parley4 is listed as failed
-              runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/alerts.md#parleymemberfailed
+              runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/troubleshooting.md#a-node-is-down-or-missing
 
   - interval: 1m
     input_series:
@@ -73,7 +73,7 @@ tests:
           - exp_labels: {severity: critical, job: parley, instance: bad}
             exp_annotations:
               summary: bad sees at most half of the running nodes
-              runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/alerts.md#parleynodecutoff
+              runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/troubleshooting.md#a-split-cluster-or-missing-members
 
   - interval: 1m
     input_series:
@@ -88,7 +88,7 @@ tests:
           - exp_labels: {severity: warning, job: parley, instance: bad}
             exp_annotations:
               summary: over 5% of the messages sent by bad fail
-              runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/alerts.md#parleysendsfailing
+              runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/troubleshooting.md#sends-fail-or-time-out
 
   - interval: 1m
     input_series:
@@ -103,7 +103,7 @@ tests:
           - exp_labels: {severity: warning, job: parley, instance: bad}
             exp_annotations:
               summary: over 5% of the messages for bad fail or have no listener
-              runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/alerts.md#parleyhandlersfailing
+              runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/troubleshooting.md#a-handler-fails-or-hangs
 
   - interval: 1m
     input_series:
@@ -116,7 +116,7 @@ tests:
           - exp_labels: {severity: warning, job: parley, instance: bad}
             exp_annotations:
               summary: bad lost messages or created dead letters
-              runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/alerts.md#parleymessageslost
+              runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/troubleshooting.md#messages-are-lost
 
   - interval: 1m
     input_series:
@@ -130,7 +130,7 @@ tests:
           - exp_labels: {severity: warning, job: parley, instance: bad}
             exp_annotations:
               summary: bad lost messages or created dead letters
-              runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/alerts.md#parleymessageslost
+              runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/troubleshooting.md#messages-are-lost
 
   - interval: 1m
     input_series:
@@ -143,7 +143,7 @@ tests:
           - exp_labels: {severity: warning, job: parley, instance: bad}
             exp_annotations:
               summary: bad lost messages or created dead letters
-              runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/alerts.md#parleymessageslost
+              runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/troubleshooting.md#messages-are-lost
 
   - interval: 1m
     input_series:
@@ -156,7 +156,7 @@ tests:
           - exp_labels: {severity: warning, job: parley, instance: bad}
             exp_annotations:
               summary: bad lost messages or created dead letters
-              runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/alerts.md#parleymessageslost
+              runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/troubleshooting.md#messages-are-lost
 
   - interval: 1m
     input_series:
@@ -169,7 +169,7 @@ tests:
           - exp_labels: {severity: warning, job: parley, instance: bad}
             exp_annotations:
               summary: a message has waited in the outbox of bad for 15 minutes
-              runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/alerts.md#parleyoutboxstalled
+              runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/troubleshooting.md#jobs-do-not-run
 
   - interval: 1m
     input_series:
@@ -184,7 +184,7 @@ tests:
           - exp_labels: {severity: warning, job: parley, instance: bad, limit: streams}
             exp_annotations:
               summary: bad uses over 80% of the limit streams
-              runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/alerts.md#parleylimitnear
+              runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/troubleshooting.md#a-node-runs-out-of-resources
 
   - interval: 1m
     input_series:
@@ -199,7 +199,7 @@ tests:
           - exp_labels: {severity: warning, job: parley, instance: bad}
             exp_annotations:
               summary: bad and a peer have mismatched keys or certificates
-              runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/alerts.md#parleyauthenticationfailing
+              runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/troubleshooting.md#a-node-is-rejected
 
   - interval: 1m
     input_series:
@@ -212,7 +212,7 @@ tests:
           - exp_labels: {severity: warning, job: parley, instance: bad}
             exp_annotations:
               summary: bad and a peer have mismatched keys or certificates
-              runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/alerts.md#parleyauthenticationfailing
+              runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/troubleshooting.md#a-node-is-rejected
 
   - interval: 1m
     input_series:
@@ -227,7 +227,7 @@ tests:
           - exp_labels: {severity: warning, job: parley, instance: bad}
             exp_annotations:
               summary: the certificate of bad expires within a week
-              runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/alerts.md#parleycertificateexpiring
+              runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/troubleshooting.md#a-certificate-is-expiring
 
   - interval: 1m
     input_series:
@@ -240,7 +240,7 @@ tests:
           - exp_labels: {severity: critical, job: parley, instance: bad}
             exp_annotations:
               summary: a handler of bad cannot start or keeps crashing
-              runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/alerts.md#parleyhandlercrashing
+              runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/troubleshooting.md#a-handler-fails-or-hangs
 
   - interval: 1m
     input_series:
@@ -253,7 +253,7 @@ tests:
           - exp_labels: {severity: critical, job: parley, instance: bad}
             exp_annotations:
               summary: a listener of bad is suspended, or all of its slots are stuck
-              runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/alerts.md#parleyhandlerfrozen
+              runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/troubleshooting.md#a-handler-fails-or-hangs
 
   # An event handler keeps failing on one node. On the other, each failure succeeds on retry.
   - interval: 1m
@@ -268,7 +268,7 @@ tests:
           - exp_labels: {severity: warning, job: parley, instance: bad}
             exp_annotations:
               summary: a handler of bad keeps failing or deferring its messages or events
-              runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/alerts.md#parleyhandlerstuck
+              runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/troubleshooting.md#a-handler-fails-or-hangs
 
   - interval: 1m
     input_series:
@@ -281,7 +281,7 @@ tests:
           - exp_labels: {severity: warning, job: parley, instance: bad}
             exp_annotations:
               summary: a handler of bad keeps failing or deferring its messages or events
-              runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/alerts.md#parleyhandlerstuck
+              runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/troubleshooting.md#a-handler-fails-or-hangs
 
   - interval: 1m
     input_series:
@@ -294,7 +294,7 @@ tests:
           - exp_labels: {severity: warning, job: parley, instance: bad}
             exp_annotations:
               summary: the outbox of bad has dead letters
-              runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/alerts.md#parleydeadletters
+              runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/troubleshooting.md#jobs-do-not-run
 
   - interval: 1m
     input_series:
@@ -309,7 +309,7 @@ tests:
           - exp_labels: {severity: warning, job: parley, instance: bad}
             exp_annotations:
               summary: the data directory of bad is nearly full
-              runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/alerts.md#parleydisknearlyfull
+              runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/troubleshooting.md#a-node-runs-out-of-resources
 
   - interval: 1m
     input_series:
@@ -322,7 +322,7 @@ tests:
           - exp_labels: {severity: warning, job: parley, instance: bad}
             exp_annotations:
               summary: bad failed to reload and is running with its old configuration
-              runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/alerts.md#parleyreloadrefused
+              runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/troubleshooting.md#configurations-or-versions-differ
 
   - interval: 1m
     input_series:
@@ -337,11 +337,11 @@ tests:
           - exp_labels: {severity: warning, job: parley, instance: bad}
             exp_annotations:
               summary: the policy of bad keeps rejecting messages or connections
-              runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/alerts.md#parleypolicyrejecting
+              runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/troubleshooting.md#the-policy-rejects-too-much-or-too-little
           - exp_labels: {severity: warning, job: parley, instance: dialed}
             exp_annotations:
               summary: the policy of dialed keeps rejecting messages or connections
-              runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/alerts.md#parleypolicyrejecting
+              runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/troubleshooting.md#the-policy-rejects-too-much-or-too-little
 
   - interval: 1m
     input_series:
@@ -354,7 +354,7 @@ tests:
           - exp_labels: {severity: warning, job: parley, instance: bad}
             exp_annotations:
               summary: the certificate of bad is not being renewed
-              runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/alerts.md#parleyrenewaloverdue
+              runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/troubleshooting.md#a-certificate-is-expiring
 
   - interval: 1m
     input_series:
@@ -367,7 +367,7 @@ tests:
           - exp_labels: {severity: warning, job: parley, instance: bad}
             exp_annotations:
               summary: the CA of bad expires within 30 days
-              runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/alerts.md#parleyauthorityexpiring
+              runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/troubleshooting.md#a-certificate-is-expiring
 
   - interval: 1m
     input_series: # in parley, two members share only a leaf; parley2 is not split, and has one leaf with a home and one without
@@ -396,7 +396,7 @@ tests:
           - exp_labels: {severity: critical, job: parley}
             exp_annotations:
               summary: the running members of parley do not all list each other
-              runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/alerts.md#parleyclustersplit
+              runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/troubleshooting.md#a-split-cluster-or-missing-members
 
   - interval: 1m
     input_series: # "lone" has never had a peer
@@ -422,18 +422,18 @@ tests:
           - exp_labels: {severity: critical, job: parley, instance: bad}
             exp_annotations:
               summary: bad cannot reach any of its known peers
-              runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/alerts.md#parleynodeisolated
+              runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/troubleshooting.md#a-split-cluster-or-missing-members
           - exp_labels: {severity: critical, job: parley, instance: seedless}
             exp_annotations:
               summary: seedless cannot reach any of its known peers
-              runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/alerts.md#parleynodeisolated
+              runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/troubleshooting.md#a-split-cluster-or-missing-members
       - alertname: ParleySeedDead
         eval_time: 20m
         exp_alerts:
           - exp_labels: {severity: warning, job: parley, instance: joined}
             exp_annotations:
               summary: a seed of joined is not responding
-              runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/alerts.md#parleyseeddead
+              runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/troubleshooting.md#a-split-cluster-or-missing-members
 
   - interval: 1m
     input_series:
@@ -449,18 +449,18 @@ tests:
           - exp_labels: {severity: critical, job: parley, instance: bad, store: outbox}
             exp_annotations:
               summary: bad cannot write to its outbox
-              runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/alerts.md#parleystorefailing
+              runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/troubleshooting.md#damaged-files-and-failing-writes
           - exp_labels: {severity: critical, job: parley, instance: bad, store: maps}
             exp_annotations:
               summary: bad cannot write to its maps
-              runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/alerts.md#parleystorefailing
+              runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/troubleshooting.md#damaged-files-and-failing-writes
       - alertname: ParleyStoreDamaged
         eval_time: 20m
         exp_alerts:
           - exp_labels: {severity: warning, job: parley, instance: bad, store: inbox}
             exp_annotations:
               summary: bad found corruption in its inbox
-              runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/alerts.md#parleystoredamaged
+              runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/troubleshooting.md#damaged-files-and-failing-writes
 
   - interval: 1m
     input_series:
@@ -488,25 +488,25 @@ tests:
           - exp_labels: {severity: critical, job: parley-down}
             exp_annotations:
               summary: the replicated outbox of parley-down has no leader
-              runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/alerts.md#parleyoutboxnoleader
+              runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/troubleshooting.md#a-shared-outbox-is-unavailable-or-degraded
       - alertname: ParleyOutboxDegraded
         eval_time: 20m
         exp_alerts:
           - exp_labels: {severity: warning, job: parley-degraded}
             exp_annotations:
               summary: a replica of the outbox of parley-degraded is missing or behind
-              runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/alerts.md#parleyoutboxdegraded
+              runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/troubleshooting.md#a-shared-outbox-is-unavailable-or-degraded
       - alertname: ParleyOutboxServerProblem
         eval_time: 20m
         exp_alerts:
           - exp_labels: {severity: warning, job: parley-degraded, instance: b}
             exp_annotations:
               summary: the outbox server b needs attention
-              runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/alerts.md#parleyoutboxserverproblem
+              runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/troubleshooting.md#a-shared-outbox-is-unavailable-or-degraded
       - alertname: ParleyOutboxListsDiffer
         eval_time: 20m
         exp_alerts:
           - exp_labels: {severity: warning, job: parley-degraded}
             exp_annotations:
               summary: the nodes of parley-degraded disagree about --outbox-at
-              runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/alerts.md#parleyoutboxlistsdiffer
+              runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/troubleshooting.md#a-shared-outbox-is-unavailable-or-degraded

@@ -10,7 +10,7 @@ import (
 	"testing"
 )
 
-// Releases before 0.3 cannot parse a "home" rule in a policy. As docs/reference/older-versions.md warns, a running node
+// Releases before 0.3 cannot parse a "home" rule in a policy. As docs/operations/upgrades.md warns, a running node
 // stops loading revocations, and a stopped node fails to start.
 func TestReleasedNodeRejectsHomeRule(t *testing.T) {
 	needHistory(t)

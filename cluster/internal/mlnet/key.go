@@ -70,7 +70,7 @@ func KeyID(key []byte) string {
 // Nonces are random, so a key should encrypt at most 2^32 packets, counted over all members (NIST SP 800-38D, and
 // [cipher.NewGCMWithRandomNonce]). An idle member sends about two packets a second, a probe and an ack, so 100 members
 // reach that limit in 250 days, and 1,000 in 25 days. The chance that any nonce repeats is then 2^-33, and it grows
-// with the square of the count. Nothing rotates the key automatically: docs/operations/ca.md gives operators a schedule.
+// with the square of the count. Nothing rotates the key automatically: docs/operations/security.md has a schedule.
 const EncryptionOverhead = 1 + 12 + 16
 
 var (

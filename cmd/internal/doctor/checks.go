@@ -39,7 +39,11 @@ type check struct {
 	applies func(*evidence) bool // if nil, the check always applies
 }
 
-// checks run in this order, causes before their symptoms. docs/reference/findings.md lists the codes.
+// checks run in this order, causes before their symptoms. docs/operations/troubleshooting.md lists the codes.
+//
+// The checks cannot detect failing map writes in a Go program, or low disk space on systems other than Linux, macOS and
+// FreeBSD. Each node tests the MTU only for its outgoing packets. The certificate of a stopped node is checked only while
+// an agent still lists that node.
 var checks = []check{
 	{"authority_expiry", "No CA expires within 30 days", expiringCAs, hasCertificates},
 	{"certificate_refused", "No certificate was rejected", refusedCertificates, nil},

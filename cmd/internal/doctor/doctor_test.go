@@ -392,7 +392,7 @@ func TestEachFaultYieldsExactlyOneFinding(t *testing.T) {
 }
 
 func TestEveryCheckIsTestedAndDocumented(t *testing.T) {
-	manual, err := os.ReadFile("../../../docs/reference/findings.md")
+	manual, err := os.ReadFile("../../../docs/operations/troubleshooting.md")
 	if err != nil {
 		t.Fatal(err)
 	}

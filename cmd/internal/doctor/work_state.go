@@ -15,7 +15,8 @@ import (
 	"github.com/parley-mesh/parley/status"
 )
 
-// WorkState is the condition of a group or of one of its workers. docs/reference/groups.md lists the states.
+// WorkState is the condition of a group or of one of its workers. A group has the first problem that findProblem
+// detects, and otherwise the state from normalState.
 type WorkState string
 
 const (
@@ -35,7 +36,8 @@ const (
 	fallingBehind WorkState = "falling_behind"
 	isolating     WorkState = "isolating_a_job"
 
-	// The normal states.
+	// The normal states. The state is unknown if no worker has reported its load, for example because it runs an older
+	// release or was not queried.
 	starting     WorkState = "starting"
 	busy         WorkState = "busy"
 	flowing      WorkState = "flowing"

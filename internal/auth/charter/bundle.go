@@ -9,7 +9,8 @@ import (
 	"slices"
 )
 
-// MaxBundle is the maximum size of an encoded Bundle, in bytes.
+// MaxBundle is the maximum size of an encoded Bundle, in bytes. Servers and the CA store the charter in one Bundle with
+// each node's latest certificate from each issuer. No command checks in advance that this Bundle will fit.
 const MaxBundle = 32 << 20
 
 // Bundle is the serialized form of all or part of a State, for the network or a file. Its contents are untrusted
