@@ -31,7 +31,8 @@ var (
 	ErrMayNotWrite = share.ErrMayNotWrite
 
 	// ErrOtherOptions means that another node has a map with the same name but different options, or runs a
-	// version that does not support options. The two copies are not merged.
+	// version that does not support options. The two copies are not merged, so use a new name to change a map's
+	// options.
 	ErrOtherOptions = share.ErrOtherOptions
 )
 
@@ -163,6 +164,10 @@ func (s *Shared) Send(change []byte) error {
 // Synced blocks until the node has joined the cluster and merged the state of a node that is itself up to date. If no
 // node is up to date yet, as in a new cluster, the nodes merge each other's states. If no other node shares the state,
 // a node that may write it returns immediately, and a read-only node waits for a writer.
+//
+// If no node is up to date, Synced waits for every writer that is alive, even one that is unresponsive or still joining,
+// so give ctx a deadline. It does not wait for a failed writer, even if only that writer had the data. The owned keys of
+// a node that has just started to share a map can also arrive after Synced returns.
 //
 // Synced first waits until each seed in [Config.RetryJoin] has been tried once. If the node has no such seeds and is
 // not [Config.Hidden], Synced does not wait for a future join, so call it after [Node.Join].

@@ -18,6 +18,10 @@ const noPort = "0"
 // The returned connections have the methods of [*Conn]. Their RemoteAddr consists of the node that accepted
 // the connection and the given port, so dialing that address reaches the same member again. The errors are the
 // same as those of [Network.Dial].
+//
+// With x/crypto/ssh, pass a connection to ssh.NewClientConn; package knownhosts then looks up the key under the
+// node's name. With pgx, set DialFunc to the returned function and, to prevent a DNS lookup, set LookupFunc to a
+// function that returns its host unchanged.
 func (n *Network) Dialer(listener string) func(ctx context.Context, network, address string) (net.Conn, error) {
 	return func(ctx context.Context, kind, address string) (net.Conn, error) {
 		host, port, err := net.SplitHostPort(address)

@@ -14,6 +14,8 @@ import (
 // The HTTP version is not negotiated, so the server must enable UnencryptedHTTP2 in its Protocols. In a
 // secured cluster, the underlying connection is still encrypted. A request with an Upgrade header, such as a
 // WebSocket handshake, uses HTTP/1.
+//
+// When a connection breaks, all of its requests fail. Over HTTP/2, net/http does not retry them, not even a GET.
 func (n *Network) HTTP2Transport(listener string) http.RoundTripper {
 	return n.transportOf(listener).http2
 }

@@ -11,7 +11,8 @@ import (
 	"github.com/parley-mesh/parley/sp/internal/wire"
 )
 
-// Replier answers requests (SP REP).
+// Replier answers requests (SP REP). Only a [Requester] is notified when the Replier is busy or its handler panics.
+// Other SP programs receive no reply after a panic.
 type Replier struct{ *Socket }
 
 // NewReplier returns a Replier with no connections. It fails if cfg is invalid.

@@ -58,7 +58,8 @@ func (g Group) Instance(node string) (instance uint64, isMember bool) {
 	return g.members[i].Instance, true
 }
 
-// Owner returns the member that owns key, which is the member that the [Owner] option selects.
+// Owner returns the member that owns key, which is the member that the [Owner] option selects. All versions of
+// Parley select the same owner.
 //
 // Any error is an [*Error]. It wraps the error from [Group.Err], or cluster.ErrNotFetched if key would belong
 // to a node whose membership in the group is not known yet.

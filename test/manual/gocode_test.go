@@ -18,11 +18,12 @@ import (
 // The pages for Go developers quote their code from files that other tests compile and run.
 // A text block after a line that ends in "prints:" is the output of the code before it.
 var (
-	goPages = []string{"docs/go/*.md", "docs/reference/go-*.md", "docs/clients/go.md"}
+	goPages = []string{"docs/go/*.md", "docs/clients/go.md"}
 
 	goSources = []string{
 		"example_*_test.go", "client/example_test.go", "parleytest/billing_test.go", "examples/hello/main.go", "examples/embed/tracing/tracing.go",
 		"examples/web/web.go", "examples/grpc/client.go", "examples/raft/transport.go", "test/manual/goclient/guide_test.go",
+		"test/manual/embed/secured_test.go",
 	}
 
 	goCodeOrOutput = regexp.MustCompile("(?s)```go\n(.*?)```|prints:\n\n```text\n(.*?)```")
