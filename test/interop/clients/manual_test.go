@@ -14,11 +14,11 @@ import (
 
 var codeBlock = regexp.MustCompile("(?s)```([a-z-]+)\n(.*?)```")
 
-// An example is a program of a language's page, and the output that the page shows for it.
+// An example is a program in docs/clients/python-javascript.md, and the output that the page shows for it.
 type example struct{ source, output string }
 
-// These constants index the examples in page order. Only JavaScript has the last two; test/manual runs Python's
-// remaining examples. Both pages end with the two that mapExamples returns.
+// These constants index the examples of one language in page order. Only JavaScript has webPage. Both languages end
+// with the two that mapExamples returns.
 const (
 	script = iota
 	query
@@ -29,22 +29,28 @@ const (
 
 func examples(t *testing.T, l Language) (all []example) {
 	t.Helper()
-	page, err := os.ReadFile("../../../docs/clients/" + string(l) + ".md")
+	page, err := os.ReadFile("../../../docs/clients/python-javascript.md")
 	if err != nil {
 		t.Fatal(err)
 	}
-	runsProgram := regexp.MustCompile(`^\$ .*\b(python3|node) `)
+	tag, interpreter, want := "python", "python3", 6
+	if l == JavaScript {
+		tag, interpreter, want = "js", "node", 7
+	}
+	runsProgram := regexp.MustCompile(`^\$ .*\b` + interpreter + ` `)
 	for _, block := range codeBlock.FindAllStringSubmatch(string(page), -1) {
 		command, output, _ := strings.Cut(block[2], "\n")
 		switch {
-		case block[1] == "python", block[1] == "js":
+		case block[1] == tag:
 			all = append(all, example{source: block[2]})
 		case runsProgram.MatchString(command):
 			all[len(all)-1].output = output
+		case l == JavaScript && block[1] == "shell-session": // test/manual runs only console blocks
+			t.Errorf("no test runs %q", command)
 		}
 	}
-	if want := map[Language]int{Python: 7, JavaScript: 7}[l]; len(all) != want {
-		t.Fatalf("the page of %s has %d examples, and the tests run %d", l, len(all), want)
+	if len(all) != want {
+		t.Fatalf("the page has %d examples in %s, and the tests run %d", len(all), l, want)
 	}
 	return all
 }
@@ -81,11 +87,9 @@ func TestServiceOfTheManual(t *testing.T) {
 			if reply := billing.Parley("request", "--wait", "--topic", "price", "@pricing", "cake").End(0); !strings.Contains(reply, `"item":"cake"`) {
 				t.Errorf("got reply %q, want the item cake", reply)
 			}
-			if l == JavaScript {
-				sender := examples(t, l)[job]
-				if got := start(t, m, l, sender.source).End(0); got != sender.output {
-					t.Errorf("the job's sender printed %q, and the page shows %q", got, sender.output)
-				}
+			sender := examples(t, l)[job]
+			if got := start(t, m, l, sender.source).End(0); got != sender.output {
+				t.Errorf("the job's sender printed %q, and the page shows %q", got, sender.output)
 			}
 			service.Signal(syscall.SIGTERM)
 			if got := service.End(0); got != shown.output {

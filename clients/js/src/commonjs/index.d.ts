@@ -15,7 +15,10 @@ export interface ConnectOptions {
   url?: string | string[];
   /** The gateway's token, or a function that is called before each connection attempt to get it. */
   token?: string | (() => string | Promise<string>);
-  /** An alternative to `token`: returns a new ticket for the gateway at `url`, typically fetched from the page's own server. */
+  /**
+   * An alternative to `token`: returns a new ticket for the gateway at `url`, typically fetched from the page's own server.
+   * If a ticket is rejected during a reconnect, the client keeps retrying, because browsers do not expose the reason.
+   */
   ticket?: (url: string) => Promise<string>;
   /** A private CA or a client certificate. Node.js only. */
   tls?: TLSOptions;
@@ -442,7 +445,7 @@ export interface Content {
 }
 
 export interface Reply extends Content {
-  /** The node that replied. For a job's result, this is the node or group that the job was sent to. */
+  /** The node that replied. For a job's result, this is the group member if the agent reports one, and otherwise the job's receiver. */
   readonly node: string;
 }
 

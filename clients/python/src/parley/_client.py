@@ -73,6 +73,8 @@ class Client:
     A node argument is a node name or a group, such as "@workers". A body is bytes, a str, None, or any other value,
     which is encoded as JSON. Durations are in seconds or a timedelta, and a message timeout of None or math.inf means
     one day. Options behave like the command-line flags with the same names. A failed call raises a subclass of Error.
+
+    at must be a timezone-aware datetime. key and owner can be a str, an int or a UUID.
     """
 
     def __init__(self, addresses: Sequence[Address], wait: float, on_error: Callable[[Error], object] | None, takes_any_node: bool = False,

@@ -3,7 +3,14 @@
 It has the same methods as parley.Client, and they are safe to call from any thread, greenlet or signal handler.
 
 The connection runs in a background thread, which also calls on_error and on_lagged. Those callbacks and a token
-function must not use the client.
+function must not use the client. With gevent 21.1 or newer, a call blocks only its greenlet, and handlers and callbacks
+run in greenlets.
+
+The agent receives every push and publish that has returned, even if the process then calls os._exit or is killed. The
+exception is a call that returns because its timeout expired while the agent was slow to read, which on_error reports
+with the code "lagged". Use confirm=True or flush to detect failures in the agent.
+
+Each call switches threads twice, so use the asyncio client for thousands of messages per second.
 """
 
 from __future__ import annotations
