@@ -22,7 +22,8 @@ It reports any messages and results that remain in the outbox on disk.
 Use --drain before you delete a machine. The agent then refuses new jobs, fails its readiness
 check, and delivers all stored messages, including delayed ones, before it leaves. --timeout
 limits that delivery, and defaults to 5m. If the time runs out, dead letters remain, or you
-interrupt the command, the agent keeps running and accepts jobs again.`,
+interrupt the command, the agent keeps running and accepts jobs again. A drain covers a shared
+outbox only on its single host.`,
 		Examples: `
 $ parley leave
 $ parley leave --agent node2`,

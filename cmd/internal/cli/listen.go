@@ -50,9 +50,10 @@ replied within --grace after the sender gave up.
 With --group workers, the node is a member of @workers while the listener runs, and gets the
 group's messages only while fewer than --parallel commands are running.
 
-Stored messages from one sender arrive in order, one at a time, and at least once. They are
-redelivered after a failure or crash, and become dead letters if they keep failing. For a
-job sent with --result, the reply is the result. Two exit codes are special:
+Stored messages arrive at least once, and those for this node's name arrive in each sender's
+order, one at a time. They are redelivered after a failure or crash, and become dead letters
+if they keep failing. For a job sent with --result, the reply is the result. Two exit codes
+are special:
 
    75  retry later, without counting a failure; to set the delay, end the
        output with a line such as delay=30s

@@ -25,7 +25,8 @@ func outboxCommand() *command.Command {
 receiver has handled it. Each node gets its messages in order, so a message without a
 listener blocks later ones until you start a listener or remove the message. Messages for a
 group are unordered: each goes to a free member, and fails over to another if that member is
-down for a minute.
+down for a minute. With the agent's --outbox-at, group messages are in an outbox that all
+agents share.
 
 A message becomes a dead letter if it expires, is damaged on disk, or keeps failing for ten
 minutes (an hour for a group; see the agent's --retry-for and --group-retry-for). The queue
@@ -77,9 +78,9 @@ $ parley outbox rm node2/17 node2/18`,
 			{
 				Name: "retry", Summary: "retry messages", Args: "ID...", MinArgs: 1, MaxArgs: command.Many,
 				Description: `A dead letter moves to the end of its queue with its full time to live. It gets a new ID
-unless it was sent with --result, --delay, --at or --attempts. A waiting or delayed message is
-tried immediately. An unknown or damaged message may already have been handled, so check
-with its receiver first.` + manyIDs,
+unless it is in a shared outbox or was sent with --result, --delay, --at or --attempts. A waiting
+or delayed message is tried immediately. An unknown or damaged message may already have been
+handled, so check with its receiver first.` + manyIDs,
 				Examples: `
 $ parley outbox retry node2/17
 ` + retryAllExample,

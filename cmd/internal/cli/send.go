@@ -28,9 +28,10 @@ handled when the receiving agent prints it. Every error states one of these outc
 If NODE is a group such as @workers or @role=web, one free member gets the message. While
 all are busy, the command waits up to --timeout. See "parley help groups".
 
-With --outbox, the command returns once the message is stored in the local agent's
---data-dir, even if NODE has not joined yet. Stored messages survive crashes of both agents,
-and are delivered in order until --ttl expires. See "parley help outbox".
+With --outbox, the command returns once the message is on disk, even if NODE has not joined
+yet. It is stored in the local agent's --data-dir or, for a group, at the agent's --outbox-at
+if that is set. Stored messages survive crashes and are retried, and a named node gets them
+in order. See "parley help outbox".
 
 With --result, --delay, --at or --attempts, a stored message is a job, and its ID is printed
 (--json prints the ID of any stored message). "parley outbox result ID" waits for the reply.

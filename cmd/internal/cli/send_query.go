@@ -19,9 +19,10 @@ import (
 const queryHelp = `
 
 With --all, the request goes to every node of --to, and BODY is optional. Replies are printed as
-they arrive, each line after the name of its node. Every node appears once, including nodes that
-are down, unless you pass --alive. --json prints one object for each node. The exit code is 6 if
-any node failed, and 3 if there is none.
+they arrive, each line after the name of its node. Nodes that have failed or left in the last 30
+seconds count as failures, unless you pass --alive. Nodes that left earlier appear only if --to
+names them. --json prints one object for each node. The exit code is 6 if any node failed, and 3
+if there is none.
 
 --timeout applies to each node. A command that has started runs to its end, even after that
 timeout or Ctrl-C. For a rolling restart, use --parallel 1 --fail-fast. If it stops, the summary

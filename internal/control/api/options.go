@@ -47,7 +47,7 @@ type Option struct {
 	field  func(*SendOptions) any
 
 	// An empty or zero value normally counts as an omitted option. These fields define the exceptions for each Syntax.
-	// They must stay compatible with earlier releases; see docs/reference/delivery.md.
+	// They must stay compatible with earlier releases. docs/reference/delivery.md summarizes them for users.
 	rejectEmpty Syntax        // where an empty value is an error
 	rejectZero  Syntax        // where a zero number or duration is an error
 	zeroMeans   time.Duration // replaces a zero duration that is not rejected
