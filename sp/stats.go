@@ -28,7 +28,7 @@ type Stats struct {
 	MessagesIn, BytesIn   uint64 // SP messages received, and their size including SP headers
 	MessagesOut, BytesOut uint64 // SP messages written, and their size including SP headers
 
-	TooLarge    uint64 // messages over MaxMessage, either received (disconnecting the peer) or rejected when sending
+	TooLarge    uint64 // messages over MaxMessage, either received (disconnecting the peer; not counted over ipc, ws and wss) or rejected when sending
 	Malformed   uint64 // messages without a valid SP header
 	Stall       uint64 // peers disconnected after StallTimeout, and incoming handshakes that timed out
 	Dropped     uint64 // messages received and never given to the handler, or to a Recv

@@ -12,7 +12,6 @@ import (
 // Language is a client and its interpreter.
 type Language string
 
-// Each value is the name of the language's page in the manual.
 const (
 	Python     Language = "python"
 	JavaScript Language = "javascript"

@@ -445,7 +445,7 @@ export interface Content {
 }
 
 export interface Reply extends Content {
-  /** The node that replied. For a job's result, this is the group member if the agent reports one, and otherwise the job's receiver. */
+  /** The node that replied. For a job's result, this is the node or group that the job was sent to. */
   readonly node: string;
 }
 
