@@ -35,7 +35,8 @@ type MapOptions struct {
 	// writes expire. Of two concurrent writes or deletions, the one that expires later wins.
 	//
 	// Clock skew must be much smaller than MaxAge. A node logs writes that have already expired on arrival,
-	// and rejects writes that are ahead of its clock by more than both their MaxAge and one minute.
+	// and rejects writes that are ahead of its clock by more than both their MaxAge and one minute. A node whose
+	// clock jumps forward by the whole MaxAge forgets its tombstones until it receives them from a peer again.
 	MaxAge time.Duration
 }
 
