@@ -204,11 +204,13 @@ func TestAllCommandBlocksAreRunnable(t *testing.T) {
 		if len(fence.FindAllString(text, -1)) != 2*len(blocks) {
 			t.Errorf("%s: a block is not closed", page)
 		}
-		// The examples on these two pages are tested by cmd/parley and test/interop/clients, respectively.
-		if page == "docs/reference/commands.md" || page == "docs/clients/javascript.md" {
-			continue
+		if page == "docs/reference/commands.md" {
+			continue // cmd/parley runs the examples of the help
 		}
 		for _, b := range blocks {
+			if page == "docs/clients/python-javascript.md" && b.language == "shell-session" {
+				continue // test/interop/clients runs the JavaScript examples
+			}
 			isShell := slices.Contains([]string{"bash", "shell", "zsh", "shell-session"}, b.language)
 			if isShell || b.language != "console" && slices.ContainsFunc(b.lines, prompt.MatchString) {
 				t.Errorf("%s:%d: no test runs this block; make it a console or an sh block", page, b.first)
