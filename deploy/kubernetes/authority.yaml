@@ -26,7 +26,7 @@ spec:
     metadata:
       labels: {app.kubernetes.io/name: parley, app.kubernetes.io/component: first}
     spec:
-      terminationGracePeriodSeconds: 60 # at least 5 s above --grace; SIGTERM drains the agent, so it needs no preStop hook
+      terminationGracePeriodSeconds: 60 # at least 5 s above --grace; SIGTERM shuts the agent down gracefully
       automountServiceAccountToken: false
       enableServiceLinks: false
       securityContext:
