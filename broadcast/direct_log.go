@@ -7,8 +7,8 @@ import (
 )
 
 const (
-	maxLogBytes   = 8 << 20
-	entryOverhead = 128 // bytes counted per stored message in addition to its payload
+	maxLogBytes   = 8 << 20 // messages kept for slow members, which miss the oldest ones beyond this limit
+	entryOverhead = 128     // bytes counted per stored message in addition to its payload
 )
 
 // logEntry is a best-effort message that is sent directly.

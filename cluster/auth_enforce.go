@@ -220,6 +220,7 @@ func (v *verifier) checkHome(stream *mlnet.ControlStream) (*identity.Peer, error
 	return home, err
 }
 
+// revokedRetention is how long a revoked member stays in the member list.
 const revokedRetention = 30 * time.Second
 
 // unlistRevoked removes revoked members from the member list after revokedRetention. It also marks members as revoked

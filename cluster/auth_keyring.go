@@ -20,6 +20,7 @@ import (
 	"github.com/parley-mesh/parley/internal/storage/fsutil"
 )
 
+// maxKeys is the capacity of a Keyring. Adding another key fails.
 const maxKeys = 8
 
 var (

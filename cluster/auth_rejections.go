@@ -39,6 +39,7 @@ type Rejection struct {
 	Ended       bool      // the peer has since presented a valid certificate, or this node's identity has changed
 }
 
+// maxRejections limits the rejected peers that a node remembers for its status report. The oldest is evicted.
 const maxRejections = 32
 
 type listedRejection struct {

@@ -230,7 +230,8 @@ const (
 )
 
 const (
-	// gossipQueue is the maximum number of queued messages, which take at most 1.4 MiB.
+	// gossipQueue is the maximum number of queued messages, which take at most 1.4 MiB. A full queue rejects the node's
+	// own messages as busy, and drops a queued message for each one that the node relays.
 	gossipQueue = 1024
 
 	// A burst may contain as much traffic as the rate limit allows in gossipBurst, or gossipBurstPackets packets if

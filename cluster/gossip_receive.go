@@ -22,7 +22,8 @@ import (
 	"github.com/parley-mesh/parley/internal/wiring"
 )
 
-// These constants limit the consumer's queue. An empty queue accepts a payload of any size.
+// These constants limit the consumer's queue. Further payloads are dropped, counted and logged. An empty queue accepts
+// a payload of any size.
 const (
 	inboxMessages = 4096
 	inboxBytes    = 4 << 20

@@ -31,6 +31,7 @@ const (
 	// that never return below a tenth of the idle traffic.
 	routineProbes = 10
 
+	// savingInterval is the time between routine redials on a leaf that saves power.
 	savingInterval = 10 * time.Minute
 )
 

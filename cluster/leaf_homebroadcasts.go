@@ -12,8 +12,8 @@ import (
 )
 
 const (
-	// maxLeafBacklog limits the bytes of broadcasts queued for one leaf. The queues of all leaves share the message
-	// buffers.
+	// maxLeafBacklog limits the bytes of broadcasts queued for one leaf. Beyond it, the leaf misses the newest ones,
+	// and the home logs and counts them. The queues of all leaves share the message buffers.
 	maxLeafBacklog = 4 << 20
 
 	// leafWindow limits the bytes of broadcasts in the socket's send buffer, where they delay other frames. A full

@@ -24,7 +24,7 @@ const DefaultMaxLeaves = 1024
 
 const (
 	// These constants limit the connections per node name. Several are needed because observers share names, and a
-	// restart leaves a dead connection behind.
+	// restart leaves a dead connection behind. A leaf that is refused tries another member.
 	maxConnsOfName       = 4
 	maxConnsOfObserver   = 64
 	maxWatchesOfObserver = 512

@@ -39,6 +39,7 @@ type Event struct {
 	Time   time.Time
 }
 
+// eventQueue limits the events queued for a slow reader. The oldest are dropped, and an EventLagged reports how many.
 const eventQueue = 1024
 
 type subscription struct {

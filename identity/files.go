@@ -26,6 +26,7 @@ const (
 	FilePolicy       = "policy"
 )
 
+// maxFile limits the size of a certificate, key, policy or revocation file. A larger file is rejected.
 const maxFile = 1 * fsutil.MiB
 
 func read(dir, name string, optional bool) ([]byte, error) {

@@ -22,6 +22,7 @@ const (
 	pemECKey       = "EC PRIVATE KEY" // the format that openssl writes
 )
 
+// maxAuthorities limits the CAs that a node trusts, and their revocation lists. A file with more is rejected.
 const maxAuthorities = 16
 
 func readAuthorities(dir string) ([]*x509.Certificate, error) {

@@ -49,6 +49,8 @@ type rule struct {
 	topics []string // patterns
 }
 
+// maxRules limits the offer, enter and home rules of a policy, and all its other rules, separately. A policy with more
+// is rejected.
 const maxRules = 1024
 
 // parsePolicy parses a policy. Each line is a rule with a node name or certified tag, the kinds of message, and the

@@ -78,6 +78,8 @@ func PeerCollector(node *parley.Node) prometheus.Collector {
 	return c
 }
 
+// maxLeafPeers limits the leaves that have their own series. With more leaves, only those that are unresponsive or have
+// lost pushes are exported.
 const maxLeafPeers = 256
 
 func limitLeaves(peers []unicast.PeerStats, isLeaf func(string) bool) (kept []unicast.PeerStats) {

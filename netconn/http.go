@@ -17,8 +17,8 @@ import (
 const groupMark = "~"
 
 const (
-	maxIdlePerNode = 256
-	idleTime       = 90 * time.Second
+	maxIdlePerNode = 256              // idle HTTP connections to one target; further ones are closed
+	idleTime       = 90 * time.Second // an idle HTTP connection is closed after this time
 )
 
 // Caller returns the address of the node that sent r, or nil if r did not arrive through a listener of this

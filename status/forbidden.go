@@ -6,6 +6,7 @@ import (
 	"time"
 )
 
+// maxForbidden limits the Forbidden entries in a report. The most recent ones are kept.
 const maxForbidden = 16
 
 // Forbidden counts the messages of one sender, kind and topic that the node's policy has rejected.

@@ -149,8 +149,8 @@ func (r *Reporter) failingTopics() (all []Handler) {
 }
 
 const (
-	maxHandlers = 32
-	maxScope    = 4 // limit on the topics, and on the groups, listed for one handler
+	maxHandlers = 32 // handlers in a report; further ones are omitted
+	maxScope    = 4  // limit on the topics, and on the groups, listed for one handler
 )
 
 // forReport returns h truncated to the limits of a report. hidden reports whether a topic is forbidden to the

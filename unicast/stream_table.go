@@ -19,6 +19,7 @@ import (
 )
 
 const (
+	// One peer may use 1/peerShareDivisor of Config.MaxStreams. Its further streams fail as busy.
 	peerShareDivisor = 8
 
 	// maxEnded is the minimum number of ended streams that are remembered in order to answer duplicate frames.

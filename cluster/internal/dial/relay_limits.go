@@ -13,6 +13,8 @@ import (
 	"github.com/parley-mesh/parley/internal/net/underlay"
 )
 
+// These constants limit the connections that a home or relay forwards, in total and for each caller. Further ones are
+// refused with underlay.ErrRelayFull, and the caller then closes its idle connections or tries another node.
 const (
 	MaxRelayed        = 4096
 	MaxRelayedPerName = 256

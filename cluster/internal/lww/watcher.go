@@ -17,6 +17,7 @@ const (
 //
 // It queues each changed key once. If the queue fills up, it clones the map instead. It later makes a pass, which
 // reports the keys that differ from that clone. The first pass compares against an empty map.
+// A Watcher that falls far behind can therefore keep up to three copies of a busy map in memory.
 type Watcher struct {
 	store  *store
 	prefix []byte

@@ -21,13 +21,13 @@ import (
 	"github.com/parley-mesh/parley/internal/net/fairlimit"
 )
 
-// These constants limit inbound connections. The slots are shared fairly among source addresses; see package
-// fairlimit.
+// These constants limit inbound connections. Further ones are rejected and logged. The slots are shared fairly among
+// source addresses; see package fairlimit.
 const (
 	MaxHandshakes = 256
 	HandshakeTime = 5 * time.Second // a known member's address gets handshakeTrips additional round trips
-	MaxStreams    = 512
-	MaxForwards   = 4096
+	MaxStreams    = 512             // connections that have completed the handshake
+	MaxForwards   = 4096            // connections that are forwarded to another process
 )
 
 const (

@@ -24,7 +24,7 @@ import (
 const File = "members"
 
 const (
-	maxContacts  = 8
+	maxContacts  = 8 // members stored in File, which a restarted node dials in addition to its seeds
 	maxIssuers   = 3
 	maxFileBytes = 64 << 10
 )

@@ -22,7 +22,7 @@ import (
 const RosterFile = "roster"
 
 const (
-	maxRosterBytes = 64 << 20
+	maxRosterBytes = 64 << 20 // size of RosterFile; see SaveRoster for what happens to a larger roster
 	maxPeerAddrs   = 4
 )
 

@@ -13,6 +13,8 @@ import (
 // goodbyeRetention is how long a graceful leave is remembered. Gossip about the instance does not last that long.
 const goodbyeRetention = time.Minute
 
+// MaxWeight limits Table.Weight, the bytes of the services fetched from all nodes. At the limit, Table.Reserve drops
+// the services of departed nodes, and then rejects new ones.
 const MaxWeight = 64 << 20
 
 // MaxLeaves limits both the live leaves and the leaf names in a Table. Leaves do not count against the member limit.

@@ -128,6 +128,8 @@ func ParseSite(b []byte) (Site, error) {
 	return result(r, Site{Leaf: r.name(), ID: r.number(8)})
 }
 
+// MaxNeighbors limits the names in Neighbors. The leaves of a larger site get an empty list, so they track only the
+// leaves that they use.
 const MaxNeighbors = 128
 
 // Neighbors lists the leaves at one site. It is encoded as a count (1) followed by that many short names.

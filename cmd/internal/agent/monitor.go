@@ -20,6 +20,7 @@ import (
 	"github.com/parley-mesh/parley/status"
 )
 
+// maxScrapes limits the concurrent requests to each metrics path. Further ones get status 503.
 const maxScrapes = 8
 
 func (a *Agent) monitorRoutes() http.Handler {

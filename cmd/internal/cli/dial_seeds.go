@@ -10,6 +10,7 @@ import (
 	"github.com/parley-mesh/parley/internal/net/discover"
 )
 
+// maxSeedOutput limits the output of an exec: seed's command, in bytes.
 const maxSeedOutput = 1 << 20
 
 // seedCommands returns a cluster.Config.SeedCommand that runs only the exec: commands listed in seeds, so that a

@@ -71,7 +71,8 @@ type Queue struct {
 	Stuck    bool      `json:"stuck,omitempty"`
 }
 
-// These limits keep a View small enough to fetch every two seconds.
+// These limits keep a View small enough to fetch every two seconds. Entries with a problem are listed first, and the
+// rest are only counted.
 const (
 	listedGroups = 1000
 	listedQueues = 100

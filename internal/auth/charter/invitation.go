@@ -23,6 +23,7 @@ const (
 	pinSize          = 16
 	secretSize       = 16
 
+	// MaxSeeds is the maximum number of seeds in an invitation.
 	MaxSeeds = 8
 
 	// MaxInvitation is the maximum length of an invitation's text, in bytes.

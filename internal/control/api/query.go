@@ -16,6 +16,7 @@ import (
 	"github.com/parley-mesh/parley/internal/text/display"
 )
 
+// MaxParallel is the largest number of concurrent requests that a query may ask for.
 const MaxParallel = 1024
 
 var (

@@ -15,6 +15,7 @@ import (
 	"github.com/parley-mesh/parley/internal/wiring"
 )
 
+// DefaultParallel is the default number of concurrent calls. The other nodes wait, and their timeouts start later.
 const DefaultParallel = 32
 
 // ErrSkipped is wrapped in the error of a node whose call was never started, because the context was done, or because

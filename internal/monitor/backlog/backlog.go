@@ -13,6 +13,8 @@ import (
 	"github.com/parley-mesh/parley/internal/text/display"
 )
 
+// MaxGroups limits the groups whose jobs, load and history a node reports. The live page shows the node's load in
+// further groups as unknown.
 const MaxGroups = 256
 
 // Jobs counts stored jobs. Each job is in exactly one of the first four counts.

@@ -12,7 +12,7 @@ import (
 )
 
 const (
-	maxTopics = 16
+	maxTopics = 16      // topics with a Streak; the one that failed least recently is evicted
 	maxText   = 1 << 10 // maximum length of an error, in runes
 
 	// Retention is how long a Streak is kept after its last message.

@@ -14,6 +14,7 @@ func (e *LimitError) Error() string {
 	return fmt.Sprintf("the process is close to its limit of %d open files; raise it with ulimit -n or LimitNOFILE", e.Limit)
 }
 
+// Check reserves the last 1/reservedFraction of the process's descriptors.
 const reservedFraction = 16
 
 // Check returns a *LimitError if conn, which was just accepted, has one of the last descriptors of the process. The

@@ -20,7 +20,7 @@ const (
 )
 
 // These constants limit the jobs that have released their slots before their receipts are on disk. A crash repeats
-// those jobs.
+// those jobs. Further jobs keep their slots until their receipts are written.
 const (
 	maxUnsyncedJobs  = 256
 	maxUnsyncedBytes = 16 << 20

@@ -12,8 +12,8 @@ import (
 )
 
 const (
-	keptKeyBytes = 32 << 20
-	keyBytes     = 4 << 10 // overhead counted for each key, in addition to its answer
+	keptKeyBytes = 32 << 20 // above this, the largest sender's oldest keys are evicted, so a repeat is handled again
+	keyBytes     = 4 << 10  // overhead counted for each key, in addition to its answer
 )
 
 // Keys deduplicates the messages that have an idempotency key. Keys are scoped to the sender's name.

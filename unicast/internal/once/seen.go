@@ -23,8 +23,8 @@ import (
 // names that have the most instances, oldest instance first. A node that restarts often therefore evicts only its own
 // entries.
 const (
-	seenSenders = 1 << 15
-	seenWindow  = 1 << 15
+	seenSenders = 1 << 15 // instances that are remembered
+	seenWindow  = 1 << 15 // sequence numbers per instance; an older retry is not handled, and its outcome is unknown
 	seenLate    = 512
 )
 

@@ -17,6 +17,7 @@ const (
 	PathReady = "/readyz"
 )
 
+// monitorTimeout limits reading a request and writing its response. After that, the connection is closed.
 const monitorTimeout = 30 * time.Second
 
 // Monitor is an agent's read-only HTTP port. It has no token.

@@ -141,8 +141,8 @@ func (p *port) reach(ctx context.Context, within time.Duration) (End, error) {
 }
 
 const (
-	checkTimeout  = 2 * time.Second
-	checkInterval = time.Second // minimum interval between checks of a healthy program
+	checkTimeout  = 2 * time.Second // a program that takes longer to accept a check counts as down
+	checkInterval = time.Second     // minimum interval between checks of a healthy program
 )
 
 // check updates p.down by dialing the program. Programs may log or penalize empty connections, so a program that is
