@@ -10,6 +10,9 @@
 //	failed    other failed members                         three of them in every round, by about three nodes each
 //	routine   seeds, and members that left                 one in each Cluster.Interval; every second one is a seed
 //
+// These rates do not grow with the number of targets. If more than five members have left, one that returns with
+// neither a working seed nor a data directory can therefore take more than a minute to be found.
+//
 // Each priority has a fixed budget, so the traffic is independent of both the cluster size and the number of targets.
 package redial
 

@@ -17,8 +17,9 @@ type GossipKey struct {
 }
 
 // ring keeps the node's gossip keyring in step with the charter. A new key is accepted immediately, but is normally
-// used for sending only after settleTime. The previous key remains accepted for a while. Rotation therefore needs no
-// coordination, and loses no packets if the key reaches all nodes in time.
+// used for sending only after settleTime. The previous key then remains accepted for four times as long, which makes
+// 6 s and 24 s with the LAN profile. Rotation therefore needs no coordination, and loses no packets if the key reaches
+// all nodes in time.
 type ring struct {
 	manager *Manager
 
