@@ -28,13 +28,13 @@ const (
 	deferring     WorkState = "deferring"
 	failingJob    WorkState = "failing_a_job"
 
-	// The other states that indicate a problem.
-	noWorkers     WorkState = "no_workers"
-	unreachable   WorkState = "workers_unreachable"
-	blocked       WorkState = "blocked"
-	overloaded    WorkState = "overloaded"
-	fallingBehind WorkState = "falling_behind"
-	isolating     WorkState = "isolating_a_job"
+	// The other states that indicate a problem. The first two do so only while jobs are waiting.
+	noWorkers     WorkState = "no_workers"          // no reachable node is in the group
+	unreachable   WorkState = "workers_unreachable" // all workers are down, or cut off from this node
+	blocked       WorkState = "blocked"             // the workers reject or defer the waiting jobs, or none is running
+	overloaded    WorkState = "overloaded"          // calls were shed recently
+	fallingBehind WorkState = "falling_behind"      // see isFallingBehind
+	isolating     WorkState = "isolating_a_job"     // a job must run alone after repeated crashes
 
 	// The normal states. The state is unknown if no worker has reported its load, for example because it runs an older
 	// release or was not queried.

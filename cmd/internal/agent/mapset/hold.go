@@ -81,7 +81,8 @@ func (m *Map) addHold(key string, h *hold) error {
 	return nil
 }
 
-// release removes a client's hold even if the write fails. In that case the entry is updated later.
+// release removes a client's hold even if the write fails, as it does if the policy no longer lets this node write. In
+// that case the entry is updated later.
 func (m *Map) release(key string, h *hold) error {
 	m.holds.mu.Lock()
 	defer m.holds.mu.Unlock()
