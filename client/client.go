@@ -52,7 +52,8 @@ type Config struct {
 // Call [Client.Shutdown] or [Client.Close] to release it.
 //
 // At most 1,024 calls and 16 MiB of bodies are in flight, and further calls wait. One slow node, group or topic can use only
-// a part of that capacity, so it does not block the calls to others. Concurrent calls can arrive in any order.
+// a part of that capacity, so it does not block the calls to others. Several stalled nodes together can block large calls to
+// a healthy one, and a slow member of a group can use the group's whole share. Concurrent calls can arrive in any order.
 type Client struct {
 	agent   *agentconn.Client
 	link    *agentconn.Link

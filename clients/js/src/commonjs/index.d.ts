@@ -248,7 +248,10 @@ export interface ListenOptions extends Omit<SubscribeOptions, "group" | "slots">
   timeout?: number;
 }
 
-/** Handles a message. The return value, which is awaited, is the reply or the job's result. An exception fails the message. */
+/**
+ * Handles a message. The return value, which is awaited, is the reply or the job's result. An exception fails the message.
+ * In Node.js, a handler inherits the AsyncLocalStorage context of its `listen` or `subscribe` call.
+ */
 export type Handler = (message: Message) => Body;
 
 /** A connection to an agent. A `node` argument is a node name or a group, such as "@workers". A failed call rejects with a ParleyError. */

@@ -8,7 +8,8 @@ run in greenlets.
 
 The agent receives every push and publish that has returned, even if the process then calls os._exit or is killed. The
 exception is a call that returns because its timeout expired while the agent was slow to read, which on_error reports
-with the code "lagged". Use confirm=True or flush to detect failures in the agent.
+with the code "lagged". Use confirm=True or flush to detect failures in the agent. A program that exits without close is
+flushed, and that flush gives up on an unresponsive agent after about 6 seconds.
 
 Each call switches threads twice, so use the asyncio client for thousands of messages per second.
 """
