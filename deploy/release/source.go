@@ -21,7 +21,7 @@ type source struct {
 var versionPattern = regexp.MustCompile(`^\d+\.\d+\.\d+(-[0-9A-Za-z]+(\.[0-9A-Za-z]+)*)?$`)
 
 // describeSource describes the git clone in dir. If version is empty, a clean checkout of a tag gets the tag's
-// version. Anything else gets the snapshot version that the go command's build of that commit reports too.
+// version. Anything else gets the commit's snapshot version.
 func describeSource(dir, version string) (source, error) {
 	git := func(args ...string) (string, error) {
 		out, err := output(nil, "git", append([]string{"-C", dir}, args...)...)

@@ -1,5 +1,6 @@
 // Package stamp determines the version of Parley. The program, a node's status report and the release tool all use it,
-// so a commit has the same version however it was built.
+// so they agree on the version of a commit. A build without version control information, such as that of the container
+// image, cannot identify its commit and reports [Development].
 package stamp
 
 import (
@@ -70,7 +71,8 @@ const (
 	timeLayout = "20060102150405"
 )
 
-// pseudoVersion matches the time and commit in the version that Go gives an untagged commit.
+// pseudoVersion matches the time and commit in the version that Go gives an untagged commit, and the suffix +dirty that
+// it adds for modified sources.
 var pseudoVersion = regexp.MustCompile(`[-.](\d{14})-([0-9a-f]{12})(\+.*)?$`)
 
 func describe(info *debug.BuildInfo) Build {
@@ -79,6 +81,9 @@ func describe(info *debug.BuildInfo) Build {
 			// The version control settings describe the embedding program, not Parley.
 			return fromModuleVersion(cmp.Or(module.Replace, module).Version)
 		}
+	}
+	if info.Main.Path != modulePath {
+		return fromModuleVersion("")
 	}
 	b := fromModuleVersion(info.Main.Version)
 	for _, setting := range info.Settings {
@@ -107,5 +112,6 @@ func fromModuleVersion(version string) Build {
 	if err != nil {
 		return unknown
 	}
-	return Build{Version: "v" + Snapshot(found[2], at), Source: FromCommit, Commit: found[2], Time: at.Format(time.RFC3339)}
+	commit, suffix := found[2], found[3]
+	return Build{Version: "v" + Snapshot(commit, at) + suffix, Source: FromCommit, Commit: commit, Time: at.Format(time.RFC3339)}
 }

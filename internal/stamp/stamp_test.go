@@ -38,10 +38,11 @@ func TestUntaggedBuildsHaveTheDevelopmentVersion(t *testing.T) {
 		"commit": {program(pseudo, nil), downloaded},
 		"checkout": {
 			program(pseudo+"+dirty", checkout),
-			Build{Version: snapshot, Source: FromCheckout, Commit: "0123456789abcdef", Time: at, Modified: true},
+			Build{Version: snapshot + "+dirty", Source: FromCheckout, Commit: "0123456789abcdef", Time: at, Modified: true},
 		},
 		"no version control":      {program("(devel)", nil), unknown},
 		"no build information":    {&debug.BuildInfo{}, unknown},
+		"another module":          {&debug.BuildInfo{Main: debug.Module{Path: "example.com/shop", Version: "v9.0.0"}}, unknown},
 		"embedded":                {embedded(pseudo, nil), downloaded},
 		"embedded from directory": {embedded(pseudo, &debug.Module{Path: "../parley", Version: "(devel)"}), unknown},
 	} {
