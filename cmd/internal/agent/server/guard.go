@@ -94,7 +94,7 @@ func (g *HTTPServer) checkOrigin(w http.ResponseWriter, r *http.Request) error {
 	} else if len(origins) == 1 && slices.Contains(g.origins, canonicalOrigin(origins[0])) {
 		h := w.Header()
 		h.Set("Access-Control-Allow-Origin", origins[0])
-		h.Set("Access-Control-Expose-Headers", api.HeaderNode)
+		h.Set("Access-Control-Expose-Headers", api.HeaderNode+", "+headerNodes+", Retry-After")
 		h.Set("Vary", "Origin")
 		return nil
 	} else if len(origins) == 1 && (site == "same-origin" || site == "" && sameOrigin(origins[0], r.Host)) {
@@ -132,7 +132,7 @@ func preflight(w http.ResponseWriter, r *http.Request) bool {
 		return false
 	}
 	h := w.Header()
-	h.Set("Access-Control-Allow-Methods", "GET, POST")
+	h.Set("Access-Control-Allow-Methods", "GET, POST, DELETE")
 	h.Set("Access-Control-Allow-Headers", "Authorization, Content-Type, Last-Event-ID, traceparent, tracestate, "+headerTopic+", "+api.OptionKey.Header)
 	h.Set("Access-Control-Max-Age", "600")
 	w.WriteHeader(http.StatusNoContent)

@@ -7,6 +7,7 @@ import (
 	"os"
 	"path/filepath"
 	"runtime"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -90,6 +91,27 @@ func TestOrigin(t *testing.T) {
 	// An allowed origin still needs the token.
 	if got := r.do("GET", "/v1/members", "", "Origin: https://app.example.org", "Authorization"); got.status != 401 || got.header.Get("Access-Control-Allow-Origin") == "" {
 		t.Errorf("without a token: got %d %v, want 401 with CORS headers", got.status, got.header)
+	}
+}
+
+func TestAllowedOriginCanUseEveryRoute(t *testing.T) {
+	t.Parallel()
+	const origin = "https://app.example.org"
+	r := newRig(t, func(c *HTTPConfig, _ *limits) { c.Origins = []string{origin} })
+	got := r.do("OPTIONS", "/v1/members", "", "Authorization", "Access-Control-Request-Method: GET", "Origin: "+origin)
+	methods := strings.Split(got.header.Get("Access-Control-Allow-Methods"), ", ")
+	for _, route := range routes {
+		if route.public != "" && !slices.Contains(methods, route.method) {
+			t.Errorf("%s %s is not among the allowed methods %q", route.method, route.public, methods)
+		}
+	}
+
+	got = r.do("GET", "/v1/members", "", "Origin: "+origin)
+	exposed := strings.Split(got.header.Get("Access-Control-Expose-Headers"), ", ")
+	for _, header := range []string{api.HeaderNode, headerNodes, "Retry-After"} {
+		if !slices.Contains(exposed, header) {
+			t.Errorf("%s is not among the exposed headers %q", header, exposed)
+		}
 	}
 }
 
