@@ -62,7 +62,10 @@ func (e *evidence) backlog() backlog.Summary {
 }
 
 func unanswered(err error) backlog.Report {
-	if errors.Is(err, status.ErrUnsupported) {
+	switch {
+	case errors.Is(err, cluster.ErrNoService): // a node without messaging has no outbox
+		return backlog.Report{}
+	case errors.Is(err, status.ErrUnsupported):
 		return backlog.Report{Incomplete: backlog.OlderVersion}
 	}
 	return backlog.Report{Incomplete: backlog.NoResponse}

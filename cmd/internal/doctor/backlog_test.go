@@ -3,10 +3,13 @@ package doctor
 import (
 	"context"
 	"errors"
+	"net/netip"
 	"testing"
 	"time"
 
 	"github.com/parley-mesh/parley"
+	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/monitor/backlog"
 	"github.com/parley-mesh/parley/outbox"
 	"github.com/parley-mesh/parley/status"
@@ -17,6 +20,29 @@ func storeJobs(s *site, node int, group string, n int, opts outbox.Options) {
 		_, err := s.nodes[node].Outbox.Put(s.Context(), group, "job", nil, opts)
 		s.check(err)
 	}
+}
+
+func TestBacklogIsCompleteWithMembershipOnlyNode(t *testing.T) {
+	simulate(t, func(s *site) {
+		s.up(2)
+		ip := netip.MustParseAddr("127.1.0.3")
+		cfg := cluster.Config{Name: "service", Bind: ip.String() + ":7946"}
+		friend.Of(&cfg).Network = host{s.net.Start(ip), s, 3}
+		service, err := cluster.Start(cfg)
+		s.check(err)
+		defer service.Close()
+		_, err = service.Bootstrap(s.Context(), s.nodes[1].Addr())
+		s.check(err)
+		s.check(s.nodes[1].Cluster.WaitForNode(s.Context(), "service"))
+
+		x := NewExaminer(s.nodes[1], "")
+		defer x.Close()
+		for _, got := range []backlog.Summary{x.Backlog(s.Context(), ""), s.examine(1, Query{}).Backlog} {
+			if got.Uncounted != "" {
+				s.Errorf("uncounted: %q, want no node", got.Uncounted)
+			}
+		}
+	})
 }
 
 func TestBacklogOfCluster(t *testing.T) {

@@ -33,7 +33,11 @@ func topicsWithoutListeners(e *evidence) (found []Finding) {
 		if messages[topic] == 1 {
 			f.Result, f.Why = Warn, "One message from "+names(f.Peers)+" was rejected."
 		}
-		f.Do += "Correct the topic at the sender, or start a listener on " + name(f.Nodes[0]) + ":"
+		f.Do += "Correct the topic at the sender, or start a listener on " + name(f.Nodes[0])
+		if groups := e.groupsOf(f.Nodes[0]); len(groups) > 0 { // a report does not specify the messages' target
+			f.Do += ". If the messages are for a group (it is in " + names(groups) + "), add --group and that group's name"
+		}
+		f.Do += ":"
 		f.Command = command("parley listen --agent %s --topic %s --exec COMMAND", f.Nodes[0], topic)
 		found = append(found, f)
 	}

@@ -268,6 +268,14 @@ var faults = []struct {
 		_ = s.nodes[2].Mail.Send(s.Context(), "node4", "oders", nil)
 		s.check(s.nodes[2].Mail.Push(s.Context(), "node4", "oders", nil))
 	}, `FAIL no_listener The topic oders has no listener on node4 . 2 .* from node2.* --topic oders`},
+	{"no listener, for a group", 0, func(s *site) {
+		s.up(3, on(3, func(c *parley.Config) { c.Handler = unicast.NewMux() }))
+		s.check(s.nodes[3].Enter("pool"))
+		time.Sleep(5 * time.Second)
+		for range 2 {
+			_ = s.nodes[2].Mail.Send(s.Context(), "@pool", "oders", nil)
+		}
+	}, `FAIL no_listener The topic oders has no listener on node3 .*it is in @pool.* add --group`},
 	{"limit", 0, func(s *site) { fillOutbox(s, 2) }, `WARN limit node3 is at 8\d % of its limit outbox_bytes .* parley outbox --agent`},
 	{"outbox", 0, func(s *site) { fillOutbox(s, 1); time.Sleep(stuckTime) }, `WARN outbox_stuck .* node3 cannot deliver to archive`},
 	{"outbox, for a group", 0, func(s *site) {

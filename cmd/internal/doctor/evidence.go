@@ -76,6 +76,16 @@ func (n *node) version() string {
 	return ""
 }
 
+// groupsOf returns the groups that the named node has entered, in no particular order.
+func (e *evidence) groupsOf(node string) (groups []string) {
+	for group, members := range e.groups {
+		if slices.Contains(members, node) {
+			groups = append(groups, group)
+		}
+	}
+	return groups
+}
+
 // local converts a time in n's report to the local clock. It is zero if the time is implausible.
 func (e *evidence) local(n *node, t time.Time) time.Time {
 	if t = t.Add(-n.Ahead); t.Year() < 1990 || t.After(e.now.Add(time.Minute)) {
