@@ -98,6 +98,27 @@ func Example_serviceDiscovery() {
 	// Output: https://127.0.0.1:8443/v1 127.0.0.1:8443
 }
 
+// Providers follows all nodes that offer a service, for example for client-side load balancing.
+func Example_serviceProviders() {
+	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
+	defer cancel()
+	node1 := joinCluster("node1")
+	defer node1.Close()
+	node2 := joinCluster("node2", node1.Addr())
+	defer node2.Close()
+	check(node1.Advertise("api", "https://0.0.0.0:8443/v1"))
+
+	for providers := range node2.Providers(ctx, "api") {
+		for name, endpoint := range providers {
+			fmt.Println(name, endpoint.URL)
+		}
+		if len(providers) > 0 {
+			break // a load balancer would continue
+		}
+	}
+	// Output: node1 https://127.0.0.1:8443/v1
+}
+
 // A port from memberlist needs a valid node name, and calls Bootstrap if the list of seeds may be empty.
 func Example_portFromMemberlist() {
 	ctx := context.Background()

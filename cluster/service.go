@@ -32,9 +32,9 @@ import (
 //
 // The first few services that use ":PORT", tcp:// or tls+tcp:// are carried in the node's gossip metadata, so
 // peers see them as soon as they see the node. Peers fetch the remaining services shortly afterward or, with
-// [Config.FetchOnDemand], when they need them; [Node.WaitForNode] and [Node.Providers] wait for that. Fetched
-// services are limited to 4,096 entries and 256 KiB of names and endpoints. Nodes that run earlier versions
-// see only services that use ":PORT", tcp:// or tls+tcp://.
+// [Config.FetchOnDemand], when they need them. [Node.WaitForNode] waits for that, and [Node.Providers] yields an
+// update. Fetched services are limited to 4,096 entries and 256 KiB of names and endpoints. Nodes that run earlier
+// versions see only services that use ":PORT", tcp:// or tls+tcp://.
 //
 // On error, the previously advertised services are unchanged. Errors:
 //   - [*codec.NameError] for an invalid service name or endpoint.
