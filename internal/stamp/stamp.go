@@ -1,6 +1,6 @@
 // Package stamp determines the version of Parley. The program, a node's status report and the release tool all use it,
-// so they agree on the version of a commit. A build without version control information, such as that of the container
-// image, cannot identify its commit and reports [Development].
+// so they agree on the version of an unmodified commit. A build without version control information, such as that of
+// the container image, cannot identify its commit and reports [Development].
 package stamp
 
 import (

@@ -63,10 +63,17 @@ func (e *evidence) backlog() backlog.Summary {
 
 func unanswered(err error) backlog.Report {
 	switch {
-	case errors.Is(err, cluster.ErrNoService): // a node without messaging has no outbox
+	case lacksMessaging(err): // such a node has no outbox
 		return backlog.Report{}
 	case errors.Is(err, status.ErrUnsupported):
 		return backlog.Report{Incomplete: backlog.OlderVersion}
 	}
 	return backlog.Report{Incomplete: backlog.NoResponse}
+}
+
+// lacksMessaging reports whether err means that a node advertises no messaging endpoint, as opposed to one that this
+// node may not use.
+func lacksMessaging(err error) bool {
+	lookup, ok := errors.AsType[*cluster.LookupError](err)
+	return ok && errors.Is(lookup, cluster.ErrNoService) && lookup.Elsewhere == ""
 }

@@ -45,6 +45,13 @@ func TestBacklogIsCompleteWithMembershipOnlyNode(t *testing.T) {
 	})
 }
 
+func TestBacklogIsIncompleteWithDisallowedEndpoint(t *testing.T) {
+	err := &cluster.LookupError{Node: "node2", Elsewhere: "tcp://192.0.2.1:7947", Err: cluster.ErrNoService}
+	if got := unanswered(err).Incomplete; got != backlog.NoResponse {
+		t.Errorf("incomplete: %q, want %q", got, backlog.NoResponse)
+	}
+}
+
 func TestBacklogOfCluster(t *testing.T) {
 	simulate(t, func(s *site) {
 		s.up(6, func(_ int, c *parley.Config) { c.DataDir = s.TempDir() })
