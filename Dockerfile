@@ -10,7 +10,7 @@
 #
 #   docker run -p 7946:7946 -p 7946:7946/udp ... parley agent --identity /identity --advertise HOST:7946
 
-FROM golang:1.26 AS build
+FROM golang:1.27 AS build
 ENV CGO_ENABLED=0
 WORKDIR /src
 # The modules first: they change less often than the code, and the layer is kept.

@@ -29,7 +29,7 @@ jobs:
     runs-on: ubuntu-24.04
     # As root on Debian the gate installs its tools. Tests make network namespaces, which needs the privileges.
     container:
-      image: golang:1.26-bookworm
+      image: golang:1.27-bookworm
       options: --privileged --init
     timeout-minutes: 45
     steps:
@@ -68,7 +68,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-go@v6
         with:
-          go-version: "1.26"
+          go-version: "1.27"
           cache: false
       - uses: actions/download-artifact@v7
         with:

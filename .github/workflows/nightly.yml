@@ -21,7 +21,7 @@ jobs:
   nightly:
     runs-on: ubuntu-24.04
     container: # as in gate.yml
-      image: golang:1.26-bookworm
+      image: golang:1.27-bookworm
       options: --privileged --init
     timeout-minutes: 300
     steps:
@@ -47,7 +47,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-go@v6
         with:
-          go-version: "1.26"
+          go-version: "1.27"
       - run: sudo git config --system --add safe.directory "$GITHUB_WORKSPACE"
       - run: sudo apt-get update && sudo apt-get install -y debian-archive-keyring
       - run: sudo env "PATH=$PATH" CI=true PARLEY_TEST_RESULTS=results .ci/run --nightly compose packages
@@ -68,7 +68,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-go@v6
         with:
-          go-version: "1.26"
+          go-version: "1.27"
           cache: false
       - uses: actions/download-artifact@v7
         with:

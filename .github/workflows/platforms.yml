@@ -25,7 +25,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-go@v6
         with:
-          go-version: "1.26"
+          go-version: "1.27"
       - run: go test -tags integration -count=1 ./test/smoke
       - name: Run the tests that need Windows
         if: ${{ runner.os == 'Windows' && !cancelled() }}

@@ -10,8 +10,7 @@ import (
 )
 
 // nfpm writes the deb and the rpm. "go run" fetches it, so go.mod does not depend on it.
-// Later versions need a newer Go than go.mod does.
-const nfpm = "github.com/goreleaser/nfpm/v2/cmd/nfpm@v2.46.3"
+const nfpm = "github.com/goreleaser/nfpm/v2/cmd/nfpm@v2.48.0"
 
 // packageSpec is the nfpm configuration, without the list of files.
 const packageSpec = "deploy/release/nfpm.yaml"

@@ -85,7 +85,7 @@ func prepare(t *testing.T) string {
 	if err := os.CopyFS(dir, os.DirFS(source)); err != nil {
 		t.Fatal(err)
 	}
-	write(t, filepath.Join(work, "go.work"), fmt.Appendf(nil, "go 1.26.0\n\nuse (\n\t./mangos\n\t%s\n)\n", root))
+	write(t, filepath.Join(work, "go.work"), fmt.Appendf(nil, "go 1.27.0\n\nuse (\n\t./mangos\n\t%s\n)\n", root))
 
 	shim := read(t, "testdata/transport.go")
 	write(t, filepath.Join(dir, "transport/tcp/tcp.go"), shim)
