@@ -3,7 +3,7 @@ package main
 // Another version or platform may have new sources of randomness, even if all edits apply.
 // To port the overlay, change these constants and the edits until ".ci/sim -run TestReplayIsExact" passes.
 const (
-	supportedVersion  = "go1.26"
+	supportedVersion  = "go1.27"
 	supportedPlatform = "linux/amd64"
 )
 
@@ -22,9 +22,15 @@ var simstate uint64
 //go:nosplit
 func simrand() uint64 {
 	simstate += 0xa0761d6478bd642f
-	hi, lo := math.Mul64(simstate, simstate^0xe7037ed1a0b428db)
+	hi, lo := bits.Mul64(simstate, simstate^0xe7037ed1a0b428db)
 	return hi ^ lo
 }
+`
+
+// heapCheck lets the hash functions, which cannot import the runtime, recognize heap pointers.
+const heapCheck = `
+//go:linkname maps_inHeap internal/runtime/maps.inHeap
+func maps_inHeap(address uintptr) bool { return spanOf(address) != nil }
 `
 
 var edits = []edit{
@@ -53,13 +59,16 @@ var edits = []edit{
 	// Give all heap pointers the same hash, so that the order of a map with pointer keys, such as the children
 	// of a context, does not depend on addresses. Disabling AES selects the hash function that is written in Go.
 	// Colliding keys cannot be split across tables, so the largest table limits such a map to 7,168 keys.
-	{"runtime/alg.go", "cpu.X86.HasAES &&", "false &&"},
-	insertAfter("runtime/hash64.go", "uintptr {\n\ta := r8(p)", "if spanOf(a) != nil { a = 0 }"),
+	{"internal/runtime/maps/runtime_alg.go", "cpu.X86.HasAES &&", "false &&"},
+	insertAfter("runtime/rand.go", "var readRandomFailed bool", heapCheck),
+	insertBefore("internal/runtime/maps/runtime_hash64.go", "func mix(", "//go:linkname inHeap\nfunc inHeap(address uintptr) bool"),
+	insertAfter("internal/runtime/maps/runtime_hash64.go", "func memHash64Fallback(k uint64, seed uintptr) uintptr {", "if inHeap(uintptr(k)) { k = 0 }"),
 	{"internal/runtime/maps/table.go", "maxTableCapacity = 1024", "maxTableCapacity = 8192"},
 
 	// Hash longer keys word by word, because they may contain pointers, as a netip.Addr does.
-	insertAfter("runtime/hash64.go", "func memhashFallback(p unsafe.Pointer, seed, s uintptr) uintptr {",
-		"for ; s > 8; p, s = add(p, 8), s-8 { seed = memhash64Fallback(p, seed) }\nif s == 8 { return memhash64Fallback(p, seed) }"),
+	insertAfter("internal/runtime/maps/runtime_hash64.go", "func memHashFallback(p unsafe.Pointer, seed, s uintptr) uintptr {",
+		"for ; s > 8; p, s = add(p, 8), s-8 { seed = memHash64Fallback(readUnaligned64(p), seed) }\n"+
+			"if s == 8 { return memHash64Fallback(readUnaligned64(p), seed) }"),
 
 	// Disable the starvation mode of mutexes and preemption, both of which depend on the real clock.
 	// Preemption stays on in the process that starts the seeds, which would otherwise deadlock in system calls.
