@@ -54,7 +54,7 @@ func (n *Node) Withdraw(service string) error {
 
 // SetTags replaces all of this node's tags, which are key-value metadata that every member can read. A key
 // consists of 1 to 63 ASCII letters, digits, dots, underscores, hyphens and slashes, and starts with a letter
-// or digit; "parley/services" is reserved. A value is up to 128 bytes of printable UTF-8.
+// or digit; "parley/services" is reserved. A value is up to 128 bytes of printable UTF-8; see [codec.ValidTag].
 //
 // Keep tags short, because every member gossips them. They share 512 bytes of metadata with the first few
 // services and, with [Config.Security], a signature of about 290 bytes.

@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"unicode"
 	"unicode/utf8"
+
+	"golang.org/x/text/unicode/rangetable"
 )
 
 // ValidName checks that s is a valid node name: 1 to 63 bytes of a-z A-Z 0-9 . _ -, beginning with a letter or
@@ -29,14 +31,20 @@ func ValidTopic(s string) error {
 func ValidTagKey(s string) error { return validWord("tag key", s, MaxTagKey, true) }
 
 // ValidTag checks that a tag is valid. The key must satisfy ValidTagKey, and the value must be 0 to 128 bytes
-// of printable UTF-8, which may include spaces. It returns nil or a *NameError.
+// of UTF-8, with only the printable characters of Unicode 15, which include the space. It returns nil or a *NameError.
 func ValidTag(key, value string) error {
 	if err := ValidTagKey(key); err != nil {
 		return err
 	}
-	return validText("tag value", value, MaxTagValue, unicode.IsPrint,
-		"0 to 128 bytes of printable UTF-8 without control characters")
+	return validText("tag value", value, MaxTagValue, isTagRune,
+		"0 to 128 bytes of printable UTF-8 without control characters or characters newer than Unicode 15")
 }
+
+// unicode15 fixes the characters of a tag. Package unicode gains characters with new versions of Go, and a node that
+// does not know one of them would reject the sender's whole metadata.
+var unicode15 = rangetable.Assigned("15.0.0")
+
+func isTagRune(c rune) bool { return unicode.IsPrint(c) && unicode.Is(unicode15, c) }
 
 func validWord(what, s string, limit int, slash bool) error {
 	if s == "" || len(s) > limit {

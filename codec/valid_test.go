@@ -2,8 +2,10 @@ package codec
 
 import (
 	"errors"
+	"hash/crc32"
 	"strings"
 	"testing"
+	"unicode"
 )
 
 func TestValid(t *testing.T) {
@@ -30,9 +32,9 @@ func TestValid(t *testing.T) {
 			[]string{"a", "app/role", long(63)},
 			map[string]string{"": "is empty", "a=b": "contains '=' at byte 1", long(64): "is 64 bytes long"}},
 		{"tag value", func(s string) error { return ValidTag("k", s) },
-			[]string{"", "eu 1", "größe=ü", long(128)},
+			[]string{"", "eu 1", "größe=ü", "\U0001FAE8", long(128)},
 			map[string]string{"a\nb": "contains U+000A at byte 1", "\u202e": "contains U+202E at byte 0", "\xff": "is not UTF-8 at byte 0",
-				long(129): "is 129 bytes long"}},
+				"\U0001FAE9": "Unicode 15", long(129): "is 129 bytes long"}},
 		{"endpoint", ValidEndpoint,
 			[]string{":1", ":65535", "tcp://10.0.0.5:41234", "tcp://127.0.0.1:1", "tls+tcp://[2001:db8::1]:443", "tcp://[::1]:65535"},
 			map[string]string{
@@ -71,6 +73,21 @@ func TestValid(t *testing.T) {
 	}
 	if err := ValidTag("a b", "v"); err == nil {
 		t.Error("ValidTag accepted a key with a space")
+	}
+}
+
+// Every release must accept the same characters in a tag, whichever version of Go built it. The expected values
+// describe unicode.IsPrint of Go 1.26, which has Unicode 15.0.
+func TestTagCharactersAreFixed(t *testing.T) {
+	var accepted []rune
+	for c := range rune(unicode.MaxRune + 1) {
+		if isTagRune(c) {
+			accepted = append(accepted, c)
+		}
+	}
+	const wantCount, wantSum = 148998, 0x49de62f9
+	if sum := crc32.ChecksumIEEE([]byte(string(accepted))); len(accepted) != wantCount || sum != wantSum {
+		t.Errorf("got %d characters with checksum %#x, want %d with %#x", len(accepted), sum, wantCount, wantSum)
 	}
 }
 
