@@ -175,31 +175,45 @@ func TestReplay(t *testing.T) {
 	}
 
 	closed()
-	strangers := func(r nodeReport) uint64 {
+	for _, stream := range r.streams {
+		replayStream(t, victim, r.to, stream.Bytes())
+	}
+	if heard := victim.look().Heard; len(heard) != 2 {
+		t.Errorf("got the broadcasts %q after the replay, want two", heard)
+	}
+}
+
+// replayStream sends a recorded stream to the victim at addr, and checks that the victim rejects it.
+func replayStream(t *testing.T, victim *node, addr string, stream []byte) {
+	t.Helper()
+	failedHandshakes := func(r nodeReport) uint64 {
 		return r.Stats.Gossip.Strangers.ForeignStreams + r.Stats.Gossip.Strangers.MuteStreams
 	}
-	refused := strangers(victim.look())
-	for _, s := range r.streams {
-		c, err := net.Dial("tcp", r.to)
-		if err != nil {
-			t.Fatal(err)
-		}
-		_, _ = c.Write(s.Bytes())
-		_ = c.(*net.TCPConn).CloseWrite()
-		answered, _ := io.Copy(io.Discard, c)
-		_ = c.Close()
-		const dialBack = 0xb1 // carries an expired token and no handshake
-		const unicast = 0xb0  // a broadcast may have opened one; its handshake fails at the Messenger, not at the gossip port
-		switch {
-		case bytes.HasPrefix(s.Bytes(), []byte{unicast}):
-		case !bytes.HasPrefix(s.Bytes(), []byte{dialBack}):
-			refused++
-		case answered > 0:
+	before := failedHandshakes(victim.look())
+
+	c, err := net.Dial("tcp", addr)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer c.Close()
+	_, _ = c.Write(stream)
+	_ = c.(*net.TCPConn).CloseWrite()
+	answered, _ := io.Copy(io.Discard, c)
+
+	// These preambles start connections whose handshake, if any, does not take place at the gossip port.
+	const (
+		unicast  = "\xb0" // a broadcast may have opened one; its handshake fails at the Messenger
+		dialBack = "\xb1" // carries an expired token
+	)
+	switch {
+	case bytes.HasPrefix(stream, []byte(unicast)):
+	case bytes.HasPrefix(stream, []byte(dialBack)):
+		if answered > 0 {
 			t.Errorf("a replayed dial-back got %d bytes, want 0", answered)
 		}
-	}
-	last := victim.wait("the streams are refused", func(now nodeReport) bool { return strangers(now) == refused })
-	if len(last.Heard) != 2 {
-		t.Errorf("got the broadcasts %q after the replay, want two", last.Heard)
+	default:
+		// The counter may grow by more than one, because the victim also counts an honest handshake that was
+		// interrupted when the proxy closed.
+		victim.wait("the replayed stream is rejected", func(r nodeReport) bool { return failedHandshakes(r) > before })
 	}
 }
