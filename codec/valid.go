@@ -5,7 +5,7 @@ import (
 	"unicode"
 	"unicode/utf8"
 
-	"golang.org/x/text/unicode/rangetable"
+	"github.com/parley-mesh/parley/internal/text/unicode15"
 )
 
 // ValidName checks that s is a valid node name: 1 to 63 bytes of a-z A-Z 0-9 . _ -, beginning with a letter or
@@ -36,15 +36,10 @@ func ValidTag(key, value string) error {
 	if err := ValidTagKey(key); err != nil {
 		return err
 	}
-	return validText("tag value", value, MaxTagValue, isTagRune,
+	// A node that does not know one of the characters would reject the sender's whole metadata.
+	return validText("tag value", value, MaxTagValue, unicode15.IsPrint,
 		"0 to 128 bytes of printable UTF-8 without control characters or characters newer than Unicode 15")
 }
-
-// unicode15 fixes the characters of a tag. Package unicode gains characters with new versions of Go, and a node that
-// does not know one of them would reject the sender's whole metadata.
-var unicode15 = rangetable.Assigned("15.0.0")
-
-func isTagRune(c rune) bool { return unicode.IsPrint(c) && unicode.Is(unicode15, c) }
 
 func validWord(what, s string, limit int, slash bool) error {
 	if s == "" || len(s) > limit {

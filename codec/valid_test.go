@@ -2,10 +2,8 @@ package codec
 
 import (
 	"errors"
-	"hash/crc32"
 	"strings"
 	"testing"
-	"unicode"
 )
 
 func TestValid(t *testing.T) {
@@ -73,21 +71,6 @@ func TestValid(t *testing.T) {
 	}
 	if err := ValidTag("a b", "v"); err == nil {
 		t.Error("ValidTag accepted a key with a space")
-	}
-}
-
-// Every release must accept the same characters in a tag, whichever version of Go built it. The expected values
-// describe unicode.IsPrint of Go 1.26, which has Unicode 15.0.
-func TestTagCharactersAreFixed(t *testing.T) {
-	var accepted []rune
-	for c := range rune(unicode.MaxRune + 1) {
-		if isTagRune(c) {
-			accepted = append(accepted, c)
-		}
-	}
-	const wantCount, wantSum = 148998, 0x49de62f9
-	if sum := crc32.ChecksumIEEE([]byte(string(accepted))); len(accepted) != wantCount || sum != wantSum {
-		t.Errorf("got %d characters with checksum %#x, want %d with %#x", len(accepted), sum, wantCount, wantSum)
 	}
 }
 

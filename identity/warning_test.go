@@ -61,6 +61,18 @@ func TestMisspelledRulesStillReserveNames(t *testing.T) {
 	}
 }
 
+// Nodes must agree on what a policy allows, whichever version of Go built them.
+func TestPolicyIgnoresCharactersNewerThanUnicode15(t *testing.T) {
+	id := withFile(t, FilePolicy, "node:worker-* enter pay\U0001FAE9ments")
+	guest := &Peer{Name: "guest"}
+	if id.MayEnter(guest, "@payments") {
+		t.Error("the rule does not reserve @payments")
+	}
+	if !id.MayEnter(guest, "@payroll") {
+		t.Error("the rule reserves @payroll, which earlier releases leave open")
+	}
+}
+
 func TestMisplacedEnterStillReserves(t *testing.T) {
 	for policy, group := range map[string]string{
 		"node:worker-* send enter payments":               "@payments",

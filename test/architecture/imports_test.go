@@ -34,7 +34,7 @@ var importers = map[string][]string{
 	"github.com/miekg/dns":                  {"internal"},
 	"golang.org/x/net/ipv4":                 {"internal"},
 	"go.opentelemetry.io/otel":              {"examples/embed"},
-	"golang.org/x/text/unicode/rangetable":  {"codec"},
+	"golang.org/x/text/unicode/rangetable":  {"internal/text/unicode15"},
 	"golang.org/x/term":                     {"cmd"},
 	"golang.org/x/sys/windows":              {"cmd"},
 	"go.uber.org/goleak":                    {"internal/testutil/testwait"},

@@ -7,6 +7,7 @@ import (
 	"unicode"
 
 	"github.com/parley-mesh/parley/internal/protocol/wiretext"
+	"github.com/parley-mesh/parley/internal/text/unicode15"
 )
 
 // The separators, quotes and wildcards of other configuration languages. They have no such meaning in a policy's names
@@ -64,4 +65,6 @@ func IsOddTopic(word string) bool {
 	return false
 }
 
-func IsInvisible(c rune) bool { return !unicode.IsPrint(c) || c == unicode.ReplacementChar }
+// IsInvisible reports whether c is unprintable or the result of an encoding error. The result affects what a malformed
+// rule reserves, so it must be the same on every node.
+func IsInvisible(c rune) bool { return !unicode15.IsPrint(c) || c == unicode.ReplacementChar }
