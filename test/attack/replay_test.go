@@ -4,14 +4,17 @@ package attack
 
 import (
 	"bytes"
+	"errors"
 	"fmt"
 	"io"
 	"net"
 	"net/netip"
+	"os"
 	"reflect"
 	"slices"
 	"sync"
 	"testing"
+	"time"
 
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
@@ -29,6 +32,7 @@ type recordingProxy struct {
 	packets [][]byte
 	streams []*bytes.Buffer // bytes sent to the node
 	conns   []net.Conn
+	closed  bool
 }
 
 // newRecordingProxy listens on the node's advertised address, at, and forwards to its real address, to.
@@ -85,6 +89,10 @@ func (r *recordingProxy) forward(from net.Conn) {
 	defer on.Close()
 	copied := &bytes.Buffer{}
 	r.mu.Lock()
+	if r.closed {
+		r.mu.Unlock()
+		return
+	}
 	r.streams = append(r.streams, copied)
 	r.conns = append(r.conns, from, on)
 	r.mu.Unlock()
@@ -101,6 +109,7 @@ func (r *recordingProxy) close() {
 		_ = c.Close()
 	}
 	r.mu.Lock()
+	r.closed = true
 	for _, c := range r.conns {
 		_ = c.Close()
 	}
@@ -196,17 +205,23 @@ func replayStream(t *testing.T, victim *node, addr string, stream []byte) {
 		t.Fatal(err)
 	}
 	defer c.Close()
+	_ = c.SetDeadline(time.Now().Add(soon))
 	_, _ = c.Write(stream)
 	_ = c.(*net.TCPConn).CloseWrite()
-	answered, _ := io.Copy(io.Discard, c)
+	answered, err := io.Copy(io.Discard, c)
+	if errors.Is(err, os.ErrDeadlineExceeded) {
+		t.Fatal("the victim kept a replayed stream open")
+	}
 
-	// These preambles start connections whose handshake, if any, does not take place at the gossip port.
+	// A stream that starts with one of these preambles is not a gossip stream.
 	const (
-		unicast  = "\xb0" // a broadcast may have opened one; its handshake fails at the Messenger
-		dialBack = "\xb1" // carries an expired token
+		sharedPort = "\xb0" // for example, a broadcast's unicast connection
+		dialBack   = "\xb1" // carries an expired token
+		relay      = "\xb2" // occurs if a slow dial-back has briefly made a node a leaf
 	)
 	switch {
-	case bytes.HasPrefix(stream, []byte(unicast)):
+	case bytes.HasPrefix(stream, []byte(sharedPort)), bytes.HasPrefix(stream, []byte(relay)):
+		// The handshake takes place at another listener, so the gossip port does not count its failure.
 	case bytes.HasPrefix(stream, []byte(dialBack)):
 		if answered > 0 {
 			t.Errorf("a replayed dial-back got %d bytes, want 0", answered)
