@@ -36,7 +36,7 @@ func ValidTag(key, value string) error {
 	if err := ValidTagKey(key); err != nil {
 		return err
 	}
-	// A node that does not know one of the characters would reject the sender's whole metadata.
+	// Every release must accept the same characters, because one invalid tag makes a peer reject all of a node's metadata.
 	return validText("tag value", value, MaxTagValue, unicode15.IsPrint,
 		"0 to 128 bytes of printable UTF-8 without control characters or characters newer than Unicode 15")
 }

@@ -213,7 +213,7 @@ func replayStream(t *testing.T, victim *node, addr string, stream []byte) {
 		t.Fatal("the victim kept a replayed stream open")
 	}
 
-	// A stream that starts with one of these preambles is not a gossip stream.
+	// Each of these bytes starts a preamble. All other streams start with the TLS handshake of gossip.
 	const (
 		sharedPort = "\xb0" // for example, a broadcast's unicast connection
 		dialBack   = "\xb1" // carries an expired token
@@ -221,7 +221,7 @@ func replayStream(t *testing.T, victim *node, addr string, stream []byte) {
 	)
 	switch {
 	case bytes.HasPrefix(stream, []byte(sharedPort)), bytes.HasPrefix(stream, []byte(relay)):
-		// The handshake takes place at another listener, so the gossip port does not count its failure.
+		// These streams are not checked, because their handshake usually fails at another listener or node.
 	case bytes.HasPrefix(stream, []byte(dialBack)):
 		if answered > 0 {
 			t.Errorf("a replayed dial-back got %d bytes, want 0", answered)
