@@ -3,7 +3,6 @@
 package released
 
 import (
-	"crypto/sha256"
 	"flag"
 	"fmt"
 	"go/importer"
@@ -13,8 +12,6 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"regexp"
-	"runtime"
 	"slices"
 	"strings"
 	"testing"
@@ -22,78 +19,9 @@ import (
 
 var update = flag.Bool("update", false, "rewrite testdata/api.txt")
 
-const (
-	module  = "github.com/parley-mesh/parley"
-	apidiff = "golang.org/x/exp/cmd/apidiff@v0.0.0-20261211212107-2c960c75c82f"
-)
+const module = "github.com/parley-mesh/parley"
 
-// A program that compiles against a release must still compile against the current source.
-func TestExportedAPI(t *testing.T) {
-	needHistory(t)
-	t.Parallel()
-	current := filepath.Join(t.TempDir(), "api")
-	exportAPI(t, root, current)
-	// The packages under test and examples are not part of the public API.
-	private := regexp.MustCompile(`^- (\.|package ` + module + `)/(test|examples)[/:]`)
-	eachRelease(t, func(t *testing.T, r release) {
-		report := tool(t, root, "go", "run", apidiff, "-m", "-incompatible", r.api(t), current)
-		for line := range strings.Lines(string(report)) {
-			if !private.MatchString(line) && !isMoveOfInternalPackage(line) {
-				t.Error(strings.TrimSpace(line))
-			}
-		}
-	})
-}
-
-// exportAPI writes the API of the module in the directory source to file, in the format of apidiff.
-func exportAPI(t *testing.T, source, file string) {
-	tool(t, source, "go", "run", apidiff, "-m", "-w", file, module)
-}
-
-// api returns the path of a file that holds the release's API. The file is cached next to the release's source, keyed
-// by the apidiff and Go versions.
-func (r release) api(t *testing.T) string {
-	source := r.source(t)
-	file := fmt.Sprintf("%s.%.8x.api", source, sha256.Sum256([]byte(apidiff+runtime.Version())))
-	if _, err := os.Stat(file); err == nil {
-		return file
-	}
-	partial, err := os.MkdirTemp(filepath.Dir(file), "partial")
-	check(t, err)
-	defer os.RemoveAll(partial)
-	exportAPI(t, source, filepath.Join(partial, "api"))
-	check(t, os.Rename(filepath.Join(partial, "api"), file))
-	return file
-}
-
-var (
-	changedType    = regexp.MustCompile(`: changed from (.+) to (.+)`)
-	internalParent = regexp.MustCompile(`/internal/(\w+/)+`)
-)
-
-// isMoveOfInternalPackage reports whether a line of apidiff's report shows only that an internal package has moved to
-// another directory. No program can import such a package, so none depends on its path.
-func isMoveOfInternalPackage(line string) bool {
-	change := changedType.FindStringSubmatch(internalParent.ReplaceAllString(line, "/internal/"))
-	return change != nil && change[1] == change[2]
-}
-
-func TestOnlyMovesOfInternalPackagesAreIgnored(t *testing.T) {
-	for change, want := range map[string]bool{
-		"changed from func() m/internal/a.T to func() m/internal/group/a.T":  true,
-		"changed from func() m/internal/a.T to func() m/internal/group/a.U":  false,
-		"changed from func() m/internal/a.T to func() m/internal/group/b.T":  false,
-		"changed from func() m/internal/a.T to func() *m/internal/group/a.T": false,
-		"changed from func() m/a.T to func() m/group/a.T":                    false,
-		"removed": false,
-	} {
-		if got := isMoveOfInternalPackage("- ./sp.F: " + change + "\n"); got != want {
-			t.Errorf("%s: got %v, want %v", change, got, want)
-		}
-	}
-}
-
-// An exported name cannot be removed once it is released. The checked-in list makes every new name visible in a diff.
+// The checked-in list makes every new or removed name visible in a diff.
 func TestAPIList(t *testing.T) {
 	t.Parallel()
 	const list = "testdata/api.txt"
@@ -120,7 +48,7 @@ func TestAPIList(t *testing.T) {
 
 // publicPackages loads the packages that users import.
 func publicPackages(t *testing.T) (packages []*types.Package) {
-	args := []string{"list", "-export", "-f", "{{.ImportPath}} {{.Export}}"}
+	var patterns []string
 	others := []string{"internal", "testdata", "bench", "cmd", "deploy", "examples", "test"}
 	// Walking the tree also makes go test invalidate its cached result when the sources change.
 	check(t, fs.WalkDir(os.DirFS(root), ".", func(path string, d fs.DirEntry, err error) error {
@@ -131,23 +59,37 @@ func publicPackages(t *testing.T) (packages []*types.Package) {
 			return fs.SkipDir
 		}
 		if sources, _ := filepath.Glob(filepath.Join(root, path, "*.go")); len(sources) > 0 {
-			args = append(args, "./"+path)
+			patterns = append(patterns, "./"+path)
 		}
 		return nil
 	}))
 
-	compiled := make(map[string]string) // export data files by import path
-	for _, line := range lines(tool(t, root, "go", args...)) {
-		path, file, _ := strings.Cut(line, " ")
-		compiled[path] = file
-	}
-	loader := importer.ForCompiler(token.NewFileSet(), "gc", func(path string) (io.ReadCloser, error) { return os.Open(compiled[path]) })
+	compiled := compile(t, patterns...)
+	loader := compiled.importer(token.NewFileSet())
 	for path := range compiled {
 		pkg, err := loader.Import(path)
 		check(t, err)
 		packages = append(packages, pkg)
 	}
 	return packages
+}
+
+// exportData maps import paths to the files in which the compiler describes the packages.
+type exportData map[string]string
+
+// compile compiles packages in the current module. It omits those that the module cannot provide.
+func compile(t *testing.T, patterns ...string) exportData {
+	args := []string{"list", "-e", "-export", "-f", "{{if .Export}}{{.ImportPath}} {{.Export}}{{end}}"}
+	compiled := make(exportData)
+	for _, line := range lines(tool(t, root, "go", append(args, patterns...)...)) {
+		path, file, _ := strings.Cut(line, " ")
+		compiled[path] = file
+	}
+	return compiled
+}
+
+func (e exportData) importer(positions *token.FileSet) types.Importer {
+	return importer.ForCompiler(positions, "gc", func(path string) (io.ReadCloser, error) { return os.Open(e[path]) })
 }
 
 // declarations returns a line for each exported name of pkg, and for the fields and methods of its types.

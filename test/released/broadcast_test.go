@@ -3,7 +3,6 @@
 package released
 
 import (
-	"errors"
 	"fmt"
 	"strings"
 	"testing"
@@ -12,53 +11,30 @@ import (
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
-// A 0.5 member receives best-effort broadcasts only by gossip, so the current sender must accept no more than gossip
-// can deliver. A 0.5 leaf imposes no such limit, because it can receive direct broadcasts.
+// A burst of best-effort broadcasts from either version reaches the members and leaves of both.
 func TestBestEffortWithReleasedNodes(t *testing.T) {
 	needHistory(t)
 	t.Parallel()
 	const flood = 500 // far beyond the gossip budget
-	eachReleaseBetween(t, v05, v05+1, func(t *testing.T, r release) {
-		m, current, released := newMachine(t, "shop"), harness.Build(t), r.build(t)
-		m.Start(current, "ca", "init").End(0)
-		m.Start(current, "ca", "issue", "sender", "today", "old", "edge").End(0)
-		sender := startMember(t, m, current, "sender")
-		today := startMember(t, m, current, "today", "--join", sender.addr)
-		old := startMember(t, m, released, "old", "--join", sender.addr)
-		sender.awaitMembers(`"old"`)
-		c := newClient(t, m, "sender")
-
-		accepted := broadcastUntilBusy(t, c, "mixed", flood)
-		if accepted == 0 || accepted == flood {
-			t.Errorf("%d of %d broadcasts were accepted, want as many as gossip can carry", accepted, flood)
+	m, current, released := newMachine(t, "shop"), harness.Build(t), latest.build(t)
+	m.Start(current, "ca", "init").End(0)
+	m.Start(current, "ca", "issue", "today", "old", "edge").End(0)
+	today := startMember(t, m, current, "today")
+	old := startMember(t, m, released, "old", "--join", today.addr)
+	edge := startMember(t, m, released, "edge", "--leaf=on", "--join", today.addr)
+	for sender, other := range map[*agent]*agent{today: old, old: today} {
+		sender.awaitMembers(`"` + other.name + `"`)
+		sender.awaitMembers(`"edge"`)
+		c := newClient(t, m, sender.name)
+		for i := range flood {
+			_, err := c.Broadcast(t.Context(), "news", fmt.Appendf(nil, "%s-%d.", sender.name, i), client.BestEffort())
+			check(t, err)
 		}
-		awaitBroadcasts(t, "mixed", accepted, old, today)
-		old.Until("it can broadcast again", harness.Paced(func() bool { return old.command("broadcast", "reply-0.").Wait() == 0 }))
-		awaitBroadcasts(t, "reply", 1, sender, today)
-
-		old.command("leave").End(0)
-		sender.awaitMembers(`"left"`)
-		edge := startMember(t, m, released, "edge", "--leaf=on", "--join", sender.addr)
-		if accepted := broadcastUntilBusy(t, c, "direct", flood); accepted != flood {
-			t.Fatalf("%d broadcasts were accepted after the old member left, want all %d", accepted, flood)
-		}
-		awaitBroadcasts(t, "direct", flood, today, edge)
-	})
-}
-
-// broadcastUntilBusy sends up to count numbered best-effort broadcasts, and returns how many were accepted.
-func broadcastUntilBusy(t *testing.T, c *client.Client, prefix string, count int) int {
-	for i := range count {
-		_, err := c.Broadcast(t.Context(), "news", fmt.Appendf(nil, "%s-%d.", prefix, i), client.BestEffort())
-		if errors.Is(err, client.ErrBusy) {
-			return i
-		}
-		check(t, err)
+		awaitBroadcasts(t, sender.name, flood, other, edge)
 	}
-	return count
 }
 
-// awaitBroadcasts waits until the agents have printed each message of broadcastUntilBusy exactly once.
+// awaitBroadcasts waits until the agents have printed each numbered message exactly once.
 func awaitBroadcasts(t *testing.T, prefix string, count int, agents ...*agent) {
 	for _, a := range agents {
 		a.Until(fmt.Sprint("it has received ", count, " broadcasts"), func() bool { return strings.Count(a.Out(), prefix+"-") >= count })

@@ -16,37 +16,35 @@ import (
 func TestCharterReachesReleasedLeavesAndHomes(t *testing.T) {
 	needHistory(t)
 	t.Parallel()
-	eachReleaseBetween(t, v04, slowTestsBefore(), func(t *testing.T, r release) {
-		released, current := r.build(t), harness.Build(t)
-		for name, programs := range map[string][2]string{"released homes": {released, released}, "mixed homes": {current, released}, "current homes": {current, current}} {
-			t.Run(name, func(t *testing.T) {
-				m := newMachine(t, "parley")
-				start := func(program, name string, args ...string) *agent {
-					ready := filepath.Join(m.Dir, rand.Text())
-					p := m.Start(program, append(args, "--data-dir", name, "--bind", "127.0.0.1:0", "--ready-file", ready)...)
-					return &agent{p, m, program, name, p.AwaitReady(ready)}
+	released, current := latest.build(t), harness.Build(t)
+	for name, programs := range map[string][2]string{"released homes": {released, released}, "mixed homes": {current, released}, "current homes": {current, current}} {
+		t.Run(name, func(t *testing.T) {
+			m := newMachine(t, "parley")
+			start := func(program, name string, args ...string) *agent {
+				ready := filepath.Join(m.Dir, rand.Text())
+				p := m.Start(program, append(args, "--data-dir", name, "--bind", "127.0.0.1:0", "--ready-file", ready)...)
+				return &agent{p, m, program, name, p.AwaitReady(ready)}
+			}
+			first := start(programs[0], "s1", "init", "--ca", "ca", "s1")
+			invite := func(name string) string {
+				return strings.TrimSpace(first.command("ca", "invite", "--ca", "ca", name).End(0))
+			}
+			all := []*agent{first, start(programs[1], "s2", "agent", "--join", invite("s2"))}
+			invitation := invite("dev-*")
+			for name, program := range map[string]string{"dev-old": released, "dev-new": current} {
+				all = append(all, start(program, name, "agent", "--name", name, "--leaf=on", "--join", invitation))
+			}
+			for _, a := range all {
+				for _, other := range all {
+					a.awaitMembers(`"` + other.name + `"`)
 				}
-				first := start(programs[0], "s1", "init", "--ca", "ca", "s1")
-				invite := func(name string) string {
-					return strings.TrimSpace(first.command("ca", "invite", "--ca", "ca", name).End(0))
-				}
-				all := []*agent{first, start(programs[1], "s2", "agent", "--join", invite("s2"))}
-				invitation := invite("dev-*")
-				for name, program := range map[string]string{"dev-old": released, "dev-new": current} {
-					all = append(all, start(program, name, "agent", "--name", name, "--leaf=on", "--join", invitation))
-				}
-				for _, a := range all {
-					for _, other := range all {
-						a.awaitMembers(`"` + other.name + `"`)
-					}
-				}
+			}
 
-				for _, a := range all {
-					revoke := a.command("ca", "revoke", "--ca", "ca", "node:lost-by-"+a.name)
-					revoke.End(0)
-					contains(t, revoke.Err(), "at 4 of 4 nodes")
-				}
-			})
-		}
-	})
+			for _, a := range all {
+				revoke := a.command("ca", "revoke", "--ca", "ca", "node:lost-by-"+a.name)
+				revoke.End(0)
+				contains(t, revoke.Err(), "at 4 of 4 nodes")
+			}
+		})
+	}
 }

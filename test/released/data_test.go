@@ -22,6 +22,7 @@ import (
 	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/outbox"
 	"github.com/parley-mesh/parley/parleytest"
 	"github.com/parley-mesh/parley/test/tools/harness"
@@ -80,7 +81,7 @@ func skipBeforeValidity(t *testing.T, m *harness.Machine) {
 // Current agents start from the identities, keys, configuration and data directories that each release wrote.
 func TestStoredFiles(t *testing.T) {
 	t.Parallel()
-	eachRelease(t, func(t *testing.T, r release) {
+	eachOf(t, withData, func(t *testing.T, r release) {
 		c, program := r.contents(t), harness.Build(t)
 		m := newMachine(t, c.Cluster)
 		r.unpack(t, "data.tar.gz", m.Dir)
@@ -132,7 +133,7 @@ func TestStoredFiles(t *testing.T) {
 // were written, so no stored idempotency key has expired.
 func simulated(t *testing.T, test func(t *testing.T, c contents, start func(name string, h outbox.Handler) *parley.Node)) {
 	t.Parallel()
-	eachRelease(t, func(t *testing.T, r release) {
+	eachOf(t, withData, func(t *testing.T, r release) {
 		synctest.Test(t, func(t *testing.T) {
 			dir := t.TempDir()
 			r.unpack(t, "data.tar.gz", dir)
@@ -256,12 +257,7 @@ func TestStoredReceiptsPreventDuplicates(t *testing.T) {
 		check(t, two.Enter("@workers"))
 		check(t, one.Cluster.WaitForNode(t.Context(), "@workers", unicast.ServiceRep))
 		dispatch := func(id [16]byte) {
-			job := codec.OutboxJob{ID: id, Seq: 1, Attempt: uint64(id[0]), Instance: two.Cluster.Instance(), Item: newItem()}
-			_, _, err := one.Mail.Dispatch(t.Context(), unicast.Job{
-				Group: "@workers", Topic: job.Item.Topic, Reserved: "$outbox.job",
-				Prepare: func(string) ([]byte, error) { return job.Append(nil) },
-			})
-			check(t, err)
+			sendJob(t, one, "@workers", codec.OutboxJob{ID: id, Seq: 1, Attempt: uint64(id[0]), Instance: two.Cluster.Instance(), Item: newItem()})
 		}
 		for _, id := range c.Receipts {
 			dispatch(parseID(t, id))
@@ -274,6 +270,25 @@ func TestStoredReceiptsPreventDuplicates(t *testing.T) {
 			t.Errorf("after a new job the handler got %v, want one message", got)
 		}
 	})
+}
+
+// sendJob sends a job to a member of group as an outbox does, and waits for the reply.
+func sendJob(t *testing.T, from *parley.Node, group string, job codec.OutboxJob) {
+	body, err := job.Append(nil)
+	check(t, err)
+	failures := make(chan *unicast.Error, 1)
+	feed := from.Mail.Feed(unicast.FeedConfig{
+		Group: group, Topic: job.Item.Topic, Reserved: "$outbox.job", Stored: true,
+		Pull: func(claim *unicast.Claim) {
+			_, failure := claim.Send(t.Context(), job.Item.Topic, body, 0)
+			failures <- failure
+		},
+	})
+	defer feed.Close()
+	feed.Offer(1, len(body))
+	if failure := testwait.Receive(t, "the reply to the job", failures); failure != nil {
+		t.Fatal(failure)
+	}
 }
 
 func newItem() *codec.OutboxItem {

@@ -16,29 +16,25 @@ import (
 
 func TestDenialsMatchErrForbidden(t *testing.T) {
 	t.Parallel()
-	testDenials(t, "", unreleased)
+	testDenials(t, "")
 }
 
-// Released agents report a policy denial only in the error text, so the client has to recognize that text.
 func TestDenialsOfReleasedAgentsMatchErrForbidden(t *testing.T) {
 	needHistory(t)
 	t.Parallel()
-	eachReleaseSince(t, v04, func(t *testing.T, r release) { testDenials(t, r.build(t), r.version) })
+	testDenials(t, latest.build(t))
 }
 
 // testDenials makes calls through the agent "web" that either its own policy or the receiver's policy denies, and
 // checks that each error matches ErrForbidden.
-func testDenials(t *testing.T, program string, v version) {
+func testDenials(t *testing.T, program string) {
 	m := harness.NewMachine(t)
 	m.Program = program
 	m.Parley("ca", "init").End(0)
 	m.Parley("ca", "issue", "web", "store", "worker").End(0)
 	start := func(name, policy string, flags ...string) *harness.Agent {
 		check(t, os.WriteFile(filepath.Join(m.Dir, name, "policy"), []byte(policy), 0o600))
-		if v >= v05 {
-			flags = append(flags, "--outbox-at", "store")
-		}
-		return m.Agent(name, append(flags, "--identity", name, "--data-dir", name+".data", "--map", "flags")...)
+		return m.Agent(name, append(flags, "--identity", name, "--data-dir", name+".data", "--map", "flags", "--outbox-at", "store")...)
 	}
 	store := start("store", "node:store * *\nnode:web outbox,send open\nnode:web subscribe *\n")
 	start("web", "node:store subscribe news\nnode:nobody enter reserved\nnode:store write flags\n", "--join", store.Addr)
@@ -104,15 +100,14 @@ func testDenials(t *testing.T, program string, v version) {
 		_, err = web.JobResult(ctx, id)
 		want("dead letter for "+to, err, client.ErrJobFailed)
 	}
-	if v >= v05 {
-		_, err = web.Put(ctx, "@workers", "closed", nil)
-		want("shared job", err, client.ErrNotDelivered)
 
-		id, err := receiver.Put(ctx, "@workers", "open", nil, client.KeepResult())
-		check(t, err)
-		_, err = web.JobResult(ctx, id)
-		want("result of a shared job", err, client.ErrNoJobResult)
-	}
+	_, err = web.Put(ctx, "@workers", "closed", nil)
+	want("shared job", err, client.ErrNotDelivered)
+
+	id, err := receiver.Put(ctx, "@workers", "open", nil, client.KeepResult())
+	check(t, err)
+	_, err = web.JobResult(ctx, id)
+	want("result of a shared job", err, client.ErrNoJobResult)
 
 	// A handler error that merely contains the text of a denial must not match ErrForbidden.
 	err = web.Send(ctx, "store", "open", []byte("its policy does not allow this node to send that"))

@@ -14,7 +14,7 @@ import (
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
-// exchange sends every kind of message that all releases support from one agent to the other.
+// exchange sends direct messages, broadcasts and a file from one agent to the other.
 func exchange(t *testing.T, from, to *agent) {
 	m, topic := from.machine, rand.Text()
 	from.command("ping", "--wait", "--count", "1", to.name).End(0)

@@ -23,44 +23,44 @@ import (
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
+func socketOf(m *harness.Machine, agent string) string {
+	return filepath.Join(m.Dir, "parley", agent+".sock")
+}
+
 // newClient connects the current Go client to the named agent. The client is closed when the test finishes.
 func newClient(t *testing.T, m *harness.Machine, agent string) *client.Client {
 	c, err := client.New(client.Config{
-		Socket: filepath.Join(m.Dir, "parley", agent+".sock"), Timeout: testwait.Limit, Logger: slog.New(slog.DiscardHandler),
+		Socket: socketOf(m, agent), Timeout: testwait.Limit, Logger: slog.New(slog.DiscardHandler),
 	})
 	check(t, err)
 	t.Cleanup(func() { _ = c.Close() })
 	return c
 }
 
-// A program that was built with the Go client of a release works with the current agent.
+// A program that was built with the released Go client works with the current agent.
 func TestReleasedGoClient(t *testing.T) {
 	needHistory(t)
 	t.Parallel()
-	eachReleaseSince(t, v05, func(t *testing.T, r release) {
-		source, err := filepath.Abs(filepath.Join("testdata", r.commit, "client.go"))
-		check(t, err)
-		// Build in the release's module, so that the imports resolve to the released client.
-		program := harness.BuildIn(t, r.source(t), source)
-		m := harness.NewMachine(t)
-		a := m.Agent("a", "--data-dir", "data", "--map", "flags")
-		a.Parley("listen", "--topic", "fails", "--exec", "printf out; exit 3").Await("listening")
-		m.Start(program).End(0)
-	})
+	source, err := filepath.Abs(filepath.Join("testdata", latest.commit, "client.go"))
+	check(t, err)
+	// Build in the release's module, so that the imports resolve to the released client.
+	program := harness.BuildIn(t, latest.source(t), source)
+	m := harness.NewMachine(t)
+	a := m.Agent("a", "--data-dir", "data", "--map", "flags")
+	a.Parley("listen", "--topic", "fails", "--exec", "printf out; exit 3").Await("listening")
+	m.Start(program).End(0)
 }
 
-// The Go client of a release passes its own tests against the current agent.
+// The released Go client passes its own tests against the current agent.
 func TestReleasedGoClientPassesItsTests(t *testing.T) {
 	needHistory(t)
 	t.Parallel()
-	eachReleaseSince(t, v05, func(t *testing.T, r release) {
-		source, program := r.source(t), strconv.Quote(harness.Build(t))
-		overlay := writeOverlay(t, source, []edit{
-			{"test/tools/harness/main.go", `BuildProgram(t, "cmd/parley")`, program},
-			{"client/main_test.go", `"go", "run", "../cmd/parley"`, program},
-		})
-		tool(t, source, "go", "test", "-overlay", overlay, "-tags", "integration", "-vet=off", "-count=1", "./client")
+	source, program := latest.source(t), strconv.Quote(harness.Build(t))
+	overlay := writeOverlay(t, source, []edit{
+		{"test/tools/harness/main.go", `BuildProgram(t, "cmd/parley")`, program},
+		{"client/main_test.go", `"go", "run", "../cmd/parley"`, program},
 	})
+	tool(t, source, "go", "test", "-overlay", overlay, "-tags", "integration", "-vet=off", "-count=1", "./client")
 }
 
 // edit replaces text in a file.
@@ -88,37 +88,35 @@ func writeOverlay(t *testing.T, source string, edits []edit) string {
 func TestGoClientWithReleasedAgents(t *testing.T) {
 	needHistory(t)
 	t.Parallel()
-	eachReleaseSince(t, v04, func(t *testing.T, r release) {
-		m := harness.NewMachine(t)
-		m.Program = r.build(t)
-		flags := []string{"--data-dir", "data", "--map", "flags"}
-		old := m.Agent("a", flags...)
-		c := newClient(t, m, "a")
+	m := harness.NewMachine(t)
+	m.Program = latest.build(t)
+	flags := []string{"--data-dir", "data", "--map", "flags"}
+	old := m.Agent("a", flags...)
+	c := newClient(t, m, "a")
 
-		gaps := make(chan int, 10)
-		onLagged := client.OnLagged(func(missed int) { gaps <- missed })
-		_, err := c.Listen(t.Context(), "t", func(_ context.Context, m client.Message) ([]byte, error) {
-			if string(m.Body) == "bad" {
-				return nil, client.ErrNever
-			}
-			return append(m.Body, m.Headers["h"]...), nil
-		}, client.InGroup("@g"), onLagged)
-		check(t, err)
-		_, err = c.Subscribe(t.Context(), "news.*", func(context.Context, client.Message) error { return nil }, onLagged)
-		check(t, err)
-		useGoClient(t, c)
-		useJobOptions(t, c)
-		useFailingCommand(t, c, old, r.version)
+	gaps := make(chan int, 10)
+	onLagged := client.OnLagged(func(missed int) { gaps <- missed })
+	_, err := c.Listen(t.Context(), "t", func(_ context.Context, m client.Message) ([]byte, error) {
+		if string(m.Body) == "bad" {
+			return nil, client.ErrNever
+		}
+		return append(m.Body, m.Headers["h"]...), nil
+	}, client.InGroup("@g"), onLagged)
+	check(t, err)
+	_, err = c.Subscribe(t.Context(), "news.*", func(context.Context, client.Message) error { return nil }, onLagged)
+	check(t, err)
+	useGoClient(t, c)
+	useJobOptions(t, c)
+	useFailingCommand(t, c, old)
 
-		old.Interrupt()
-		old.End(0)
-		m.Program = ""
-		m.Agent("a", flags...)
-		testwait.Receive(t, "the first listener resumes", gaps)
-		testwait.Receive(t, "the second listener resumes", gaps)
-		useGoClient(t, c)
-		check(t, c.Shutdown(t.Context()))
-	})
+	old.Interrupt()
+	old.End(0)
+	m.Program = ""
+	m.Agent("a", flags...)
+	testwait.Receive(t, "the first listener resumes", gaps)
+	testwait.Receive(t, "the second listener resumes", gaps)
+	useGoClient(t, c)
+	check(t, c.Shutdown(t.Context()))
 }
 
 // firstOf returns the first pair that seq yields, or an error if it yields none.
@@ -225,9 +223,8 @@ func useJobOptions(t *testing.T, c *client.Client) {
 	}
 }
 
-// useFailingCommand checks the error of a request whose handler command fails. Since 0.5, agents also report the
-// command's exit code and output.
-func useFailingCommand(t *testing.T, c *client.Client, a *harness.Agent, v version) {
+// useFailingCommand checks the error of a request whose handler command fails.
+func useFailingCommand(t *testing.T, c *client.Client, a *harness.Agent) {
 	command := a.Parley("listen", "--topic", "fails", "--exec", "printf out; exit 3")
 	defer command.Kill()
 	_, err := c.Request(t.Context(), "a", "fails", nil, client.Wait())
@@ -235,7 +232,7 @@ func useFailingCommand(t *testing.T, c *client.Client, a *harness.Agent, v versi
 	if !ok || !errors.Is(err, client.ErrHandlerFailed) {
 		t.Fatalf("a request to a failing command returned %v, want ErrHandlerFailed", err)
 	}
-	if v >= v05 && (failure.ExitCode != 3 || string(failure.Output) != "out") {
+	if failure.ExitCode != 3 || string(failure.Output) != "out" {
 		t.Errorf("a failing command reported exit code %d and output %q, want 3 and \"out\"", failure.ExitCode, failure.Output)
 	}
 }
@@ -244,12 +241,8 @@ func useFailingCommand(t *testing.T, c *client.Client, a *harness.Agent, v versi
 func TestGoClientDeliversThroughReleasedAgents(t *testing.T) {
 	needHistory(t)
 	t.Parallel()
-	eachReleaseSince(t, v04, deliverBetweenGoClients)
-}
-
-func deliverBetweenGoClients(t *testing.T, r release) {
 	m := harness.NewMachine(t)
-	m.Program = r.build(t)
+	m.Program = latest.build(t)
 	a := m.Agent("a")
 	m.Agent("b", "--join", a.Addr)
 	a.WaitStatus("alive", "b")
@@ -291,74 +284,72 @@ func deliverBetweenGoClients(t *testing.T, r release) {
 func TestGoClientThroughRestartsOfReleasedAgents(t *testing.T) {
 	needHistory(t)
 	t.Parallel()
-	eachReleaseSince(t, v04, func(t *testing.T, r release) {
-		m := harness.NewMachine(t)
-		m.Program = r.build(t)
-		flags := []string{"--data-dir", "data", "--grace", testwait.Limit.String()}
-		a := m.Agent("a", flags...)
-		c, worker := newClient(t, m, "a"), newClient(t, m, "a")
-		var mu sync.Mutex
-		runs, results, successes := make(map[string]int), make(map[string]error), make(map[string]int)
-		_, err := worker.Listen(t.Context(), "t", func(_ context.Context, m client.Message) ([]byte, error) {
+	m := harness.NewMachine(t)
+	m.Program = latest.build(t)
+	flags := []string{"--data-dir", "data", "--grace", testwait.Limit.String()}
+	a := m.Agent("a", flags...)
+	c, worker := newClient(t, m, "a"), newClient(t, m, "a")
+	var mu sync.Mutex
+	runs, results, successes := make(map[string]int), make(map[string]error), make(map[string]int)
+	_, err := worker.Listen(t.Context(), "t", func(_ context.Context, m client.Message) ([]byte, error) {
+		mu.Lock()
+		defer mu.Unlock()
+		runs[string(m.Body)]++
+		return nil, nil
+	}, client.InGroup("@g"), client.Slots(16))
+	check(t, err)
+
+	loading, stopLoad := context.WithCancel(t.Context())
+	var callers sync.WaitGroup
+	defer callers.Wait()
+	defer stopLoad()
+	for caller := range 12 {
+		kind := []string{"request", "store", "keyed store"}[caller%3]
+		callers.Go(func() {
+			for n := 0; loading.Err() == nil; n++ {
+				name := fmt.Sprintf("%s %d.%d", kind, caller, n)
+				err := callOfKind(t.Context(), c, kind, name)
+				mu.Lock()
+				if results[name] = err; err == nil {
+					successes[kind]++
+				}
+				isAhead := successes[kind] > 200
+				mu.Unlock()
+				if isAhead {
+					time.Sleep(50 * time.Millisecond) // a slow restart must not build up a backlog that takes long to process
+				}
+			}
+		})
+	}
+	for round := range 4 {
+		if round > 0 {
+			a.Interrupt()
+			a.End(0)
+			a = m.Agent("a", flags...)
+		}
+		testwait.For(t, "further calls of each kind succeed", func() bool {
 			mu.Lock()
 			defer mu.Unlock()
-			runs[string(m.Body)]++
-			return nil, nil
-		}, client.InGroup("@g"), client.Slots(16))
-		check(t, err)
-
-		loading, stopLoad := context.WithCancel(t.Context())
-		var callers sync.WaitGroup
-		defer callers.Wait()
-		defer stopLoad()
-		for caller := range 12 {
-			kind := []string{"request", "store", "keyed store"}[caller%3]
-			callers.Go(func() {
-				for n := 0; loading.Err() == nil; n++ {
-					name := fmt.Sprintf("%s %d.%d", kind, caller, n)
-					err := callOfKind(t.Context(), c, kind, name)
-					mu.Lock()
-					if results[name] = err; err == nil {
-						successes[kind]++
-					}
-					isAhead := successes[kind] > 200
-					mu.Unlock()
-					if isAhead {
-						time.Sleep(50 * time.Millisecond) // a slow restart must not build up a backlog that takes long to process
-					}
-				}
-			})
-		}
-		for round := range 4 {
-			if round > 0 {
-				a.Interrupt()
-				a.End(0)
-				a = m.Agent("a", flags...)
+			if min(successes["request"], successes["store"], successes["keyed store"]) < 25 {
+				return false
 			}
-			testwait.For(t, "further calls of each kind succeed", func() bool {
-				mu.Lock()
-				defer mu.Unlock()
-				if min(successes["request"], successes["store"], successes["keyed store"]) < 25 {
-					return false
-				}
-				clear(successes)
-				return true
-			})
-		}
-		stopLoad()
-		callers.Wait()
-		testwait.For(t, "the outbox is empty", harness.Paced(func() bool { return a.Parley("outbox", "ls", "--json").End(0) == "" }))
-		check(t, worker.Shutdown(t.Context()))
+			clear(successes)
+			return true
+		})
+	}
+	stopLoad()
+	callers.Wait()
+	testwait.For(t, "the outbox is empty", harness.Paced(func() bool { return a.Parley("outbox", "ls", "--json").End(0) == "" }))
+	check(t, worker.Shutdown(t.Context()))
 
-		for name, err := range results {
-			isAccurate := err == nil && runs[name] == 1 ||
-				errors.Is(err, client.ErrNotDelivered) && runs[name] == 0 ||
-				errors.Is(err, client.ErrUnknownOutcome) && runs[name] <= 1
-			if !isAccurate || err != nil && strings.HasPrefix(name, "keyed") {
-				t.Errorf("%s ran %d times, with the error %v", name, runs[name], err)
-			}
+	for name, err := range results {
+		isAccurate := err == nil && runs[name] == 1 ||
+			errors.Is(err, client.ErrNotDelivered) && runs[name] == 0 ||
+			errors.Is(err, client.ErrUnknownOutcome) && runs[name] <= 1
+		if !isAccurate || err != nil && strings.HasPrefix(name, "keyed") {
+			t.Errorf("%s ran %d times, with the error %v", name, runs[name], err)
 		}
-	})
+	}
 }
 
 func callOfKind(ctx context.Context, c *client.Client, kind, name string) (err error) {

@@ -45,7 +45,7 @@ func readCertificate(t *testing.T, path ...string) *x509.Certificate {
 // The archived cluster restarts both while its node certificates are valid and after they have all expired.
 func TestStoredInvitedCluster(t *testing.T) {
 	t.Parallel()
-	eachReleaseSince(t, v04, func(t *testing.T, r release) {
+	eachOf(t, withInvitations, func(t *testing.T, r release) {
 		for name, sinceExpiry := range map[string]time.Duration{"valid": -20 * 24 * time.Hour, "expired": 400 * 24 * time.Hour} {
 			t.Run(name, func(t *testing.T) {
 				synctest.Test(t, func(t *testing.T) {
@@ -132,22 +132,20 @@ func startInvited(m *harness.Machine, program, name string, flags ...string) *ha
 // Current agents and CA commands work with the files in invited.tar.gz.
 func TestStoredInvitedAgents(t *testing.T) {
 	t.Parallel()
-	eachReleaseSince(t, v04, func(t *testing.T, r release) { runInvitedAgents(t, r, harness.Build(t), harness.Build(t)) })
+	eachOf(t, withInvitations, func(t *testing.T, r release) { runInvitedAgents(t, r, harness.Build(t), harness.Build(t)) })
 }
 
 // The cluster in invited.tar.gz also works while only one of its two nodes is upgraded.
 func TestInvitedClusterWithAReleasedNode(t *testing.T) {
 	needHistory(t)
 	t.Parallel()
-	eachReleaseSince(t, v04, func(t *testing.T, r release) {
-		released, current := r.build(t), harness.Build(t)
-		for name, programs := range map[string][2]string{"released sender": {released, current}, "released receiver": {current, released}} {
-			t.Run(name, func(t *testing.T) {
-				t.Parallel()
-				runInvitedAgents(t, r, programs[0], programs[1])
-			})
-		}
-	})
+	released, current := latest.build(t), harness.Build(t)
+	for name, programs := range map[string][2]string{"released sender": {released, current}, "released receiver": {current, released}} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			runInvitedAgents(t, latest, programs[0], programs[1])
+		})
+	}
 }
 
 // runInvitedAgents runs node1 with the first program and node2 with the second.

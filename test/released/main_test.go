@@ -1,25 +1,30 @@
 //go:build integration
 
-// Package released tests backward compatibility with every earlier release.
+// Package released tests that users of the released version can upgrade, and that the stored data of every version
+// still opens.
 //
-// Each release has an entry in [releases] and a directory in testdata, named after its commit:
+// Each version has a directory in testdata, named after its commit, with the data that it wrote:
 //
-//	verbs.txt          one line per command or alias, with its flags (including hidden ones) and variables
-//	openapi.json       the OpenAPI document that its gateway served
-//	socket.txt         its control socket routes, for a test in cmd/internal/agent/server
-//	frames.txt         client frames with every field set, for a test in internal/control/frame (since 0.3)
-//	metrics.txt        its metric series; see [metricNames] (since 0.3)
-//	data.tar.gz        the CA, identities and data directories that it wrote
+//	data.tar.gz        the CA, identities and data directories
 //	contents.json      a description of data.tar.gz; see [contents]
-//	invited.tar.gz     a cluster that it created with invitations; see invited_test.go (since 0.4)
-//	replicated.tar.gz  its shared outboxes; see replicated_test.go (since 0.5)
-//	client.go          a program that uses its Go client (since 0.5)
+//	invited.tar.gz     a cluster that was created with invitations; see invited_test.go (since 0.4)
+//	replicated.tar.gz  shared outboxes; see replicated_test.go (since 0.5)
 //
-// These files are a record of the release, so newer code must not regenerate them. The keys in them are only for tests.
+// The directory of the released version, [latest], also records its interfaces:
+//
+//	verbs.txt     one line per command or alias, with its flags (including hidden ones) and variables
+//	openapi.json  the OpenAPI document that its gateway served
+//	socket.txt    its control socket routes
+//	frames.txt    client frames with every field set, for a test in internal/control/frame
+//	metrics.txt   its metric series; see [metricNames]
+//	client.go     a program that uses its Go client
+//
+// These files are a record, so newer code must not regenerate them. The keys in them are only for tests. Whatever the
+// current source drops on purpose is listed in breaks.txt, in the same directory.
 //
 // testdata/api.txt is different: it lists the current exported API, and -update rewrites it.
 //
-// Tests that build the releases need the git history and the module proxy. They run only with
+// Tests that need the source of a version use the git history and the module proxy. They run only with
 // PARLEY_TEST_EXTERNAL=1.
 package released
 
@@ -40,59 +45,24 @@ import (
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
-// release is a released version of Parley, identified by its commit.
-type release struct {
-	commit  string
-	version version
-	command string // the main package of the program
-}
+// release is a version of Parley, identified by its commit.
+type release struct{ commit string }
 
-// version orders the releases. The comment on each constant lists the features that the release added.
-type version int
+// latest is the released version. Its nodes, commands and clients must work with the current ones.
+var latest = release{commit: "7218594"}
 
-const (
-	v01 version = iota + 1
-	v02         // topics, groups and headers
-	v03         // leaves, connections, URLs of any scheme, published revocations and the clients
-	v04         // invitations, job results and delays, map options, and relays for all connections
-	v05         // shared and replicated outboxes, queries, withdrawals, fleets and the Go client
-	unreleased
+// These are the versions whose stored data is in testdata, oldest first. Each list after the first has the versions
+// that could write the data in question.
+var (
+	withData         = append([]release{{commit: "f0592bb"}, {commit: "c7b2abf"}}, withRevocations...)
+	withRevocations  = append([]release{{commit: "c6aab5e"}}, withInvitations...)
+	withInvitations  = append([]release{{commit: "9bf022d"}}, withSharedOutbox...)
+	withSharedOutbox = []release{{commit: "e8a2463"}, {commit: "7218594"}}
 )
-
-var releases = []release{
-	{commit: "f0592bb", version: v01, command: "./cmd/node"},
-	{commit: "c7b2abf", version: v02, command: "./cmd/parley"},
-	{commit: "c6aab5e", version: v03, command: "./cmd/parley"},
-	{commit: "9bf022d", version: v04, command: "./cmd/parley"},
-	{commit: "e8a2463", version: v05, command: "./cmd/parley"},
-}
 
 const root = "../.."
 
-// eachRelease runs test for all releases in parallel.
-func eachRelease(t *testing.T, test func(*testing.T, release)) {
-	eachReleaseSince(t, v01, test)
-}
-
-// eachReleaseSince is like eachRelease for v and later releases.
-func eachReleaseSince(t *testing.T, v version, test func(*testing.T, release)) {
-	eachOf(t, slices.DeleteFunc(slices.Clone(releases), func(r release) bool { return r.version < v }), test)
-}
-
-// eachReleaseBefore is like eachRelease for the releases before v.
-func eachReleaseBefore(t *testing.T, v version, test func(*testing.T, release)) {
-	eachOf(t, slices.DeleteFunc(slices.Clone(releases), func(r release) bool { return r.version >= v }), test)
-}
-
-// eachReleaseBetween is like eachRelease for the releases in the half-open range [since, before).
-func eachReleaseBetween(t *testing.T, since, before version, test func(*testing.T, release)) {
-	eachOf(t, slices.DeleteFunc(slices.Clone(releases), func(r release) bool { return r.version < since || r.version >= before }), test)
-}
-
-// slowTestsBefore returns the exclusive upper bound on the releases for slow scenarios that mainly test the fallbacks
-// for 0.4 and earlier. To keep the CI gate short, later releases run these scenarios only in the long form.
-func slowTestsBefore() version { return testwait.Size(v05, unreleased) }
-
+// eachOf runs test for the given versions in parallel.
 func eachOf(t *testing.T, some []release, test func(*testing.T, release)) {
 	for _, r := range some {
 		t.Run(r.commit, func(t *testing.T) {
@@ -149,7 +119,7 @@ func tool(t *testing.T, dir, name string, args ...string) []byte {
 
 // needHistory skips the test unless external tests are enabled. Building a release needs the git history.
 func needHistory(t *testing.T) {
-	testwait.External(t, "builds the releases")
+	testwait.External(t, "needs the source of a release")
 }
 
 // source returns a directory with the release's source. The directory is kept in the user's cache directory, because
@@ -174,7 +144,7 @@ func (r release) source(t *testing.T) string {
 
 // build builds the release's program and returns its path.
 func (r release) build(t *testing.T) string {
-	return harness.BuildIn(t, r.source(t), r.command, "-buildvcs=false")
+	return harness.BuildIn(t, r.source(t), "./cmd/parley", "-buildvcs=false")
 }
 
 // untar extracts the regular files of an archive, with their modes.

@@ -3,35 +3,24 @@
 package released
 
 import (
-	"errors"
 	"fmt"
 	"log/slog"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/parley-mesh/parley"
-	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
-// withReleasedFlagsExample runs test for each release in the range [v03, before). The test gets a current seed node and
-// a function that starts the release's examples/flags program. That program sets a key for each line of its input, and
-// prints every change.
-func withReleasedFlagsExample(t *testing.T, before version, test func(t *testing.T, seed *parley.Node, startOld func() *harness.Process)) {
-	needHistory(t)
-	t.Parallel()
-	eachReleaseBetween(t, v03, before, func(t *testing.T, r release) {
-		program := harness.BuildIn(t, r.source(t), "./examples/flags", "-buildvcs=false")
-		seed := startEmbedded(t, "seed")
-		test(t, seed, func() *harness.Process {
-			old := harness.NewMachine(t).Start(program, "old", "127.0.0.1:0", seed.Addr())
-			old.Type("from old\n")
-			old.Await(`"from" is "old"`)
-			return old
-		})
-	})
+// startReleasedFlagsExample starts the released examples/flags program as the node "old". That program sets a key for
+// each line of its input, and prints every change.
+func startReleasedFlagsExample(t *testing.T, seed *parley.Node) *harness.Process {
+	program := harness.BuildIn(t, latest.source(t), "./examples/flags", "-buildvcs=false")
+	old := harness.NewMachine(t).Start(program, "old", "127.0.0.1:0", seed.Addr())
+	old.Type("from old\n")
+	old.Await(`"from" is "old"`)
+	return old
 }
 
 func startEmbedded(t *testing.T, name string, seeds ...string) *parley.Node {
@@ -43,67 +32,50 @@ func startEmbedded(t *testing.T, name string, seeds ...string) *parley.Node {
 }
 
 func TestMapSyncsWithReleasedNode(t *testing.T) {
-	withReleasedFlagsExample(t, slowTestsBefore(), func(t *testing.T, seed *parley.Node, startOld func() *harness.Process) {
-		flags, err := parley.ShareMap[string](seed, "flags")
-		check(t, err)
-		check(t, flags.SetDefault("colour", "grey"))
-		old := startOld()
-		old.Await(`"colour" is "grey"`)
+	needHistory(t)
+	t.Parallel()
+	seed := startEmbedded(t, "seed")
+	flags, err := parley.ShareMap[string](seed, "flags")
+	check(t, err)
+	check(t, flags.SetDefault("colour", "grey"))
+	old := startReleasedFlagsExample(t, seed)
+	old.Await(`"colour" is "grey"`)
 
-		old.Type("colour red\nfrom\n")
-		writes := 0
-		testwait.For(t, "the released node's write and deletion arrive during continuous local writes", func() bool {
-			writes++
-			check(t, flags.Set("busy", fmt.Sprint(writes)))
-			colour, _ := flags.Get("colour")
-			_, present := flags.Get("from")
-			return colour == "red" && !present
-		})
-		check(t, flags.Set("long", strings.Repeat("x", 100_000)+"y"))
-		old.Await(`xy"`)
-		check(t, seed.Shutdown(t.Context()))
-		old.Await(fmt.Sprintf(`"busy" is "%d"`, writes))
-		if log := old.Err(); strings.Contains(log, "shared state") {
-			t.Errorf("the released node logged a problem with shared state:\n%s", log)
-		}
+	old.Type("colour red\nfrom\n")
+	writes := 0
+	testwait.For(t, "the released node's write and deletion arrive during continuous local writes", func() bool {
+		writes++
+		check(t, flags.Set("busy", fmt.Sprint(writes)))
+		colour, _ := flags.Get("colour")
+		_, present := flags.Get("from")
+		return colour == "red" && !present
 	})
+	check(t, flags.Set("long", strings.Repeat("x", 100_000)+"y"))
+	old.Await(`xy"`)
+	check(t, seed.Shutdown(t.Context()))
+	old.Await(fmt.Sprintf(`"busy" is "%d"`, writes))
+	if log := old.Err(); strings.Contains(log, "shared state") {
+		t.Errorf("the released node logged a problem with shared state:\n%s", log)
+	}
 }
 
 func TestMapIsHandedOverToReleasedNode(t *testing.T) {
-	withReleasedFlagsExample(t, slowTestsBefore(), func(t *testing.T, seed *parley.Node, startOld func() *harness.Process) {
-		old, job := startOld(), startEmbedded(t, "job")
-		flags, err := parley.ShareMap[string](job, "flags")
-		check(t, err)
-		check(t, flags.Set("unsent", "here"))
-		_, err = job.Cluster.Join(t.Context(), seed.Addr(), addrOf(t, seed, "old"))
-		check(t, err)
-		check(t, flags.Close()) // prevents the released node from fetching the map, so only the handover can deliver it
-		check(t, job.Shutdown(t.Context()))
-		old.Await(`"unsent" is "here"`)
-	})
+	needHistory(t)
+	t.Parallel()
+	seed := startEmbedded(t, "seed")
+	old, job := startReleasedFlagsExample(t, seed), startEmbedded(t, "job")
+	flags, err := parley.ShareMap[string](job, "flags")
+	check(t, err)
+	check(t, flags.Set("unsent", "here"))
+	_, err = job.Cluster.Join(t.Context(), seed.Addr(), addrOf(t, seed, "old"))
+	check(t, err)
+	check(t, flags.Close()) // prevents the released node from fetching the map, so only the handover can deliver it
+	check(t, job.Shutdown(t.Context()))
+	old.Await(`"unsent" is "here"`)
 }
 
 func addrOf(t *testing.T, node *parley.Node, name string) string {
 	check(t, node.Cluster.WaitForNode(t.Context(), name))
 	member, _ := node.Cluster.Member(name)
 	return fmt.Sprint(member.Addr)
-}
-
-func TestMapOptionsAreRejectedIfReleasedNodeSharesMap(t *testing.T) {
-	withReleasedFlagsExample(t, v04, func(t *testing.T, seed *parley.Node, startOld func() *harness.Process) {
-		startOld()
-		for _, options := range []parley.MapOptions{{Owned: true}, {MaxAge: time.Hour}} {
-			flags, err := parley.ShareMapWith[string](seed, "flags", options)
-			check(t, err)
-			testwait.For(t, "gossip reports that the released node holds the map", func() bool {
-				err = flags.Synced(t.Context())
-				return err != nil
-			})
-			if !errors.Is(err, cluster.ErrOtherOptions) || flags.Len() > 0 {
-				t.Errorf("%+v: got %d keys and error %v, want no keys and ErrOtherOptions", options, flags.Len(), err)
-			}
-			contains(t, err.Error(), "sync flags", "ask old", "release", "use another name")
-			check(t, flags.Close())
-		}
-	})
 }

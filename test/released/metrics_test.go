@@ -17,15 +17,10 @@ import (
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
-// Dashboards and alerts select series by name and label, so every series of a release must still exist.
+// Dashboards and alerts select series by name and label, so every series of the release must still exist.
 func TestMetricNames(t *testing.T) {
 	t.Parallel()
-	have := metricNames(t)
-	eachReleaseSince(t, v03, func(t *testing.T, r release) {
-		for _, name := range missing(lines(r.file(t, "metrics.txt")), have) {
-			t.Errorf("missing metric: %s", name)
-		}
-	})
+	checkBreaks(t, "metric", missing(lines(latest.file(t, "metrics.txt")), metricNames(t)))
 }
 
 var (

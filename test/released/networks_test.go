@@ -14,12 +14,10 @@ import (
 func TestMixedNetworks(t *testing.T) {
 	needHistory(t)
 	testwait.LongOnly(t)
-	eachReleaseSince(t, v03, func(t *testing.T, r release) {
-		out := string(tool(t, root, "env", "PARLEY_CHILD_RELEASED_PROGRAM="+r.build(t),
-			"go", "test", "-tags=integration", "-count=1", "-v", "-run", "^TestUpgradeAcrossSites$", "./test/faults/netns"))
-		if strings.Contains(out, "--- SKIP") {
-			t.Skip(out)
-		}
-		contains(t, out, "--- PASS: TestUpgradeAcrossSites")
-	})
+	out := string(tool(t, root, "env", "PARLEY_CHILD_RELEASED_PROGRAM="+latest.build(t),
+		"go", "test", "-tags=integration", "-count=1", "-v", "-run", "^TestUpgradeAcrossSites$", "./test/faults/netns"))
+	if strings.Contains(out, "--- SKIP") {
+		t.Skip(out)
+	}
+	contains(t, out, "--- PASS: TestUpgradeAcrossSites")
 }

@@ -13,7 +13,7 @@ import (
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
-// recoveryCluster is a cluster whose server runs the current version. Its other nodes may run a release.
+// recoveryCluster is a cluster whose server runs the current version. Its other nodes may run the release.
 type recoveryCluster struct {
 	*harness.Machine
 	t      *testing.T
@@ -63,58 +63,30 @@ func copyPrivately(t *testing.T, to, from string) {
 func TestReleasedLeafUpdatesARecoveredServer(t *testing.T) {
 	needHistory(t)
 	t.Parallel()
-	eachReleaseBetween(t, v04, slowTestsBefore(), func(t *testing.T, r release) {
-		for _, recovery := range []string{"restored", "rebuilt"} {
-			t.Run(recovery, func(t *testing.T) {
-				t.Parallel()
-				l := newRecoveryCluster(t)
-				restoreServer, restoreCA := l.backUp("server"), l.backUp("ca")
-				laptop := releasedAgent(l.Machine, r.build(t), "laptop", "--data-dir", "laptop", "--leaf", "--join", l.invite("laptop"))
-				l.server.Parley("ca", "revoke", "node:stolen").End(0)
+	for _, recovery := range []string{"restored", "rebuilt"} {
+		t.Run(recovery, func(t *testing.T) {
+			t.Parallel()
+			l := newRecoveryCluster(t)
+			restoreServer, restoreCA := l.backUp("server"), l.backUp("ca")
+			laptop := releasedAgent(l.Machine, latest.build(t), "laptop", "--data-dir", "laptop", "--leaf", "--join", l.invite("laptop"))
+			l.server.Parley("ca", "revoke", "node:stolen").End(0)
 
-				l.server.Kill()
-				restoreCA()
-				if recovery == "restored" {
-					restoreServer()
-					l.startServer()
-				} else {
-					check(t, os.RemoveAll(filepath.Join(l.Dir, "server")))
-					l.Parley("ca", "revoke", "--agent", "server", "server").End(2)
-					l.setUpServer()
-				}
-				l.server.WaitStatus("alive", "laptop")
-				laptop.Until("it reaches the server", harness.Paced(func() bool {
-					_, _, code := laptop.Run("send", "server", "hello")
-					return code == 0
-				}))
-				contains(t, l.server.Parley("ca", "list").End(0), "stolen")
-			})
-		}
-	})
-}
-
-func TestWithdrawalWithReleasedIssuer(t *testing.T) {
-	needHistory(t)
-	t.Parallel()
-	eachReleaseBetween(t, v04, v05, func(t *testing.T, r release) {
-		l, program := newRecoveryCluster(t), r.build(t)
-		old := releasedAgent(l.Machine, program, "old", "--data-dir", "old", "--join", l.invite("--issuer", "old"))
-		pattern := l.invite("worker-*")
-		worker := l.Agent("worker-1", "--data-dir", "worker", "--join", pattern)
-		old.WaitStatus("alive", "worker-1")
-
-		// With --join, the command authenticates to the released node as the CA.
-		withdrawal := l.Parley("ca", "withdraw", "--join", old.Addr, "worker-*")
-		withdrawal.End(6)
-		contains(t, withdrawal.Err(), `"parley ca issuer --dismiss old"`)
-
-		// The released CA command must preserve the withdrawal, and the released node must still accept nodes that
-		// joined with the withdrawn invitation.
-		old.Parley("ca", "issuer", "--dismiss", "old").End(0)
-		l.server.Parley("ca", "withdraw", "worker-*").End(0)
-		worker.Parley("send", "old", "hello").End(0)
-		late := l.Parley("agent", "--setup", "--data-dir", "late", "--join", pattern)
-		late.End(8)
-		contains(t, late.Err(), "withdrawn")
-	})
+			l.server.Kill()
+			restoreCA()
+			if recovery == "restored" {
+				restoreServer()
+				l.startServer()
+			} else {
+				check(t, os.RemoveAll(filepath.Join(l.Dir, "server")))
+				l.Parley("ca", "revoke", "--agent", "server", "server").End(2)
+				l.setUpServer()
+			}
+			l.server.WaitStatus("alive", "laptop")
+			laptop.Until("it reaches the server", harness.Paced(func() bool {
+				_, _, code := laptop.Run("send", "server", "hello")
+				return code == 0
+			}))
+			contains(t, l.server.Parley("ca", "list").End(0), "stolen")
+		})
+	}
 }

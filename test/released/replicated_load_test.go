@@ -17,36 +17,32 @@ import (
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
-// The servers are upgraded one at a time and then rolled back, while agents of both versions store and run jobs. The
-// leader is replaced last each time, so a leader of each version replicates to followers of the other.
-func TestReplicatedOutboxUpgradeAndRollbackUnderLoad(t *testing.T) {
+// The servers are upgraded one at a time, while agents of both versions store and run jobs. Snapshots are written while
+// the versions are mixed.
+func TestReplicatedOutboxUpgradeUnderLoad(t *testing.T) {
 	needHistory(t)
 	t.Parallel()
-	eachReleaseSince(t, v05, func(t *testing.T, r release) {
-		released, current := r.build(t), harness.Build(t)
-		c := newOutboxCluster(t, r, "replicated", released, "s1", "s2", "s3")
-		c.clearBirthTimes()
-		leader := c.start(released, c.servers...)
-		releasedAgent(c.machine, current, "upgraded", "--join", c.web.Addr)
-		load := startJobLoad(t, c.client, newClient(t, c.machine, "upgraded"))
+	released, current := latest.build(t), harness.Build(t)
+	c := newOutboxCluster(t, latest, "replicated", released, "s1", "s2", "s3")
+	c.clearBirthTimes()
+	leader := c.start(released, c.servers...)
+	releasedAgent(c.machine, current, "upgraded", "--join", c.web.Addr)
+	load := startJobLoad(t, c.client, newClient(t, c.machine, "upgraded"))
 
-		replaceServers := func(program string) {
-			for _, server := range append(missing(c.servers, []string{leader}), leader) {
-				c.stop(server)
-				load.awaitProgress(c.web, "without "+server)
-				leader = c.start(program, server)
-				load.awaitProgress(c.web, "after the restart of "+server)
-			}
+	load.awaitProgress(c.web, "before the upgrade")
+	for i, server := range append(missing(c.servers, []string{leader}), leader) {
+		c.stop(server)
+		load.awaitProgress(c.web, "without "+server)
+		c.start(current, server)
+		load.awaitProgress(c.web, "after the restart of "+server)
+		if i == 1 {
+			c.forceSnapshots()
 		}
-		load.awaitProgress(c.web, "before the upgrade")
-		replaceServers(current)
-		c.forceSnapshots()
-		replaceServers(released)
+	}
 
-		load.stopAndCheck(c)
-		c.runJobs(c.checkJobs())
-		c.checkNothingDiscarded()
-	})
+	load.stopAndCheck(c)
+	c.runJobs(c.checkJobs())
+	c.checkNothingDiscarded()
 }
 
 // forceSnapshots grows the log until every server has replaced its snapshot. It needs the workers of a jobLoad.

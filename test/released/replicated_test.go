@@ -46,7 +46,7 @@ var stateOfKind = map[string]client.JobState{
 // and an import from a single host.
 func TestStoredSharedOutbox(t *testing.T) {
 	t.Parallel()
-	eachReleaseSince(t, v05, func(t *testing.T, r release) {
+	eachOf(t, withSharedOutbox, func(t *testing.T, r release) {
 		run := func(name, sample string, servers []string, prepare func(*outboxCluster)) {
 			t.Run(name, func(t *testing.T) {
 				t.Parallel()
@@ -70,34 +70,32 @@ func TestStoredSharedOutbox(t *testing.T) {
 	})
 }
 
-// A leader of one version replicates to followers of the other, one of which needs a snapshot. Those followers then
-// take over, and the former leader restarts with their version. The worker stays on the initial version.
+// A leader of one version replicates to followers of the other, one of which has lost its files and needs a snapshot.
+// Those followers then take over. The worker runs the version of the first leader.
 func TestReplicatedOutboxWithReleasedServers(t *testing.T) {
 	needHistory(t)
 	t.Parallel()
-	eachReleaseSince(t, v05, func(t *testing.T, r release) {
-		released, current := r.build(t), harness.Build(t)
-		for name, programs := range map[string][2]string{"upgrade": {released, current}, "rollback": {current, released}} {
-			t.Run(name, func(t *testing.T) {
-				t.Parallel()
-				from, to := programs[0], programs[1]
-				c := newOutboxCluster(t, r, "replicated", from, "s1", "s2", "s3")
-				c.clearBirthTimes()
-				leader := c.start(from, c.servers...)
-				followers := missing(c.servers, []string{leader})
-				for i, server := range append(followers, leader) {
-					c.stop(server)
-					if i == 0 {
-						check(t, os.RemoveAll(filepath.Join(c.dir, server, "shared-outbox")))
-					}
-					c.start(to, server)
-					c.store("after the restart of " + server)
+	released, current := latest.build(t), harness.Build(t)
+	for name, programs := range map[string][2]string{"released leader": {released, current}, "current leader": {current, released}} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			from, to := programs[0], programs[1]
+			c := newOutboxCluster(t, latest, "replicated", from, "s1", "s2", "s3")
+			c.clearBirthTimes()
+			leader := c.start(from, c.servers...)
+			followers := missing(c.servers, []string{leader})
+			for i, server := range append(followers, leader) {
+				c.stop(server)
+				if i == 0 {
+					check(t, os.RemoveAll(filepath.Join(c.dir, server, "shared-outbox")))
 				}
-				c.runJobs(c.checkJobs())
-				c.checkNothingDiscarded()
-			})
-		}
-	})
+				c.start(to, server)
+				c.store("after the restart of " + server)
+			}
+			c.runJobs(c.checkJobs())
+			c.checkNothingDiscarded()
+		})
+	}
 }
 
 // outboxCluster runs one of the outboxes in replicated.tar.gz. The agent "web" is its seed, producer and worker.

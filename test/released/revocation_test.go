@@ -12,58 +12,34 @@ import (
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
-// A node before 0.3 receives neither revocation digests nor the published list. "ca revoke" reports that node by name.
-func TestPublishedRevocationSkipsReleasedNode(t *testing.T) {
-	needHistory(t)
-	t.Parallel()
-	eachReleaseBefore(t, v03, func(t *testing.T, r release) {
-		m, program, today := newMachine(t, "shop"), r.build(t), harness.Build(t)
-		m.Start(program, "ca", "init").End(0)
-		m.Start(program, "ca", "issue", "old", "new1", "new2").End(0)
-		old := startAgent(m, program, "old")
-		first := startAgent(m, today, "new1", "--join", old.addr)
-		startAgent(m, today, "new2", "--join", first.addr)
-
-		revoke := first.command("ca", "revoke", "lost", "--timeout", "1m")
-		contains(t, revoke.End(6), "old", "the node's release does not support published revocation lists")
-		contains(t, revoke.Err(), "at 2 of 3 nodes")
-		old.command("send", "--wait", "new2", "still one cluster").End(0)
-		if strings.Contains(old.Err(), "WARN") {
-			t.Errorf("the released node logged a warning:\n%s", old.Err())
-		}
-	})
-}
-
 // A revocation list that is published through a node of one version reaches a node of the other.
 func TestReleasedNodeReceivesAndPublishesRevocations(t *testing.T) {
 	needHistory(t)
 	t.Parallel()
-	eachReleaseSince(t, v03, func(t *testing.T, r release) {
-		m, program := newMachine(t, "shop"), r.build(t)
-		m.Start(program, "ca", "init").End(0)
-		m.Start(program, "ca", "issue", "old", "today").End(0)
-		old := startAgent(m, program, "old")
-		today := startAgent(m, harness.Build(t), "today", "--join", old.addr)
-		old.awaitMembers(`"today"`)
+	m, program := newMachine(t, "shop"), latest.build(t)
+	m.Start(program, "ca", "init").End(0)
+	m.Start(program, "ca", "issue", "old", "today").End(0)
+	old := startAgent(m, program, "old")
+	today := startAgent(m, harness.Build(t), "today", "--join", old.addr)
+	old.awaitMembers(`"today"`)
 
-		for _, pair := range [][2]*agent{{old, today}, {today, old}} {
-			pair[0].command("ca", "revoke", "node:lost-by-"+pair[0].name).End(0)
-			published := string(readFile(t, m.Dir, "ca", "revoked.signed"))
-			// A node can confirm a list as soon as it is in force, which may be just before the list is written to
-			// disk.
-			testwait.For(t, pair[1].name+" stores the list", func() bool {
-				stored, _ := os.ReadFile(filepath.Join(m.Dir, pair[1].name, "revoked.signed"))
-				return strings.Contains(string(stored), published)
-			})
-		}
-	})
+	for _, pair := range [][2]*agent{{old, today}, {today, old}} {
+		pair[0].command("ca", "revoke", "node:lost-by-"+pair[0].name).End(0)
+		published := string(readFile(t, m.Dir, "ca", "revoked.signed"))
+		// A node can confirm a list as soon as it is in force, which may be just before the list is written to
+		// disk.
+		testwait.For(t, pair[1].name+" stores the list", func() bool {
+			stored, _ := os.ReadFile(filepath.Join(m.Dir, pair[1].name, "revoked.signed"))
+			return strings.Contains(string(stored), published)
+		})
+	}
 }
 
 // The archive contains a published list that revokes the identity "stolen". A current agent must still enforce that
 // list.
 func TestStoredRevocationIsEnforced(t *testing.T) {
 	t.Parallel()
-	eachReleaseSince(t, v03, func(t *testing.T, r release) {
+	eachOf(t, withRevocations, func(t *testing.T, r release) {
 		m := newMachine(t, r.contents(t).Cluster)
 		r.unpack(t, "data.tar.gz", m.Dir)
 		skipBeforeValidity(t, m)

@@ -3,9 +3,13 @@
 package released
 
 import (
+	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
+	"io"
 	"maps"
+	"net"
 	"net/http"
 	"os"
 	"path/filepath"
@@ -22,39 +26,86 @@ import (
 // omits hidden flags, and its examples may mention a removed flag.
 func TestCommandsFlagsAndVariablesStillExist(t *testing.T) {
 	t.Parallel()
-	flags, variables := make(map[string][]string), make(map[string][]string) // by command, merged across all releases
-	for _, r := range releases {
-		for line := range strings.Lines(string(r.file(t, "verbs.txt"))) {
-			verb, names, _ := strings.Cut(line, ":")
-			flags[verb] = append(flags[verb], "--help")
-			for name := range strings.FieldsSeq(names) {
-				if strings.HasPrefix(name, "-") {
-					flags[verb] = append(flags[verb], name+"=1")
-				} else {
-					variables[verb] = append(variables[verb], name)
+	m, word := harness.NewMachine(t), regexp.MustCompile(`\w+`)
+	var lostCommands, lostFlags, lostVariables []string
+	for _, line := range lines(latest.file(t, "verbs.txt")) {
+		command, names, _ := strings.Cut(line, ":")
+		var flags, variables []string
+		for name := range strings.FieldsSeq(names) {
+			if strings.HasPrefix(name, "-") {
+				flags = append(flags, name)
+			} else {
+				variables = append(variables, name)
+			}
+		}
+
+		help, accepted := helpOf(m, command, flags...)
+		if !accepted {
+			if help, accepted = helpOf(m, command); !accepted {
+				lostCommands = append(lostCommands, command)
+				continue
+			}
+			for _, flag := range flags {
+				if _, accepted := helpOf(m, command, flag); !accepted {
+					lostFlags = append(lostFlags, command+" "+flag)
 				}
 			}
 		}
+		if command == "" { // the global variables are listed in "parley help config"
+			help += m.Parley("help", "config").End(0)
+		}
+		for _, name := range missing(variables, word.FindAllString(help, -1)) {
+			lostVariables = append(lostVariables, command+" "+name)
+		}
 	}
-	word := regexp.MustCompile(`\w+`)
-	for _, verb := range slices.Sorted(maps.Keys(flags)) {
-		t.Run(verb, func(t *testing.T) {
-			help := harness.NewMachine(t).Parley(append(strings.Fields(verb), flags[verb]...)...).End(0)
-			if verb == "" { // the global variables are listed in "parley help config"
-				help += harness.NewMachine(t).Parley("help", "config").End(0)
-			}
-			words := word.FindAllString(help, -1)
-			for _, name := range variables[verb] {
-				if !slices.Contains(words, name) {
-					t.Errorf("the help of parley %s no longer mentions %s", verb, name)
-				}
-			}
-		})
+	checkBreaks(t, "command", lostCommands)
+	checkBreaks(t, "flag", lostFlags)
+	checkBreaks(t, "variable", lostVariables)
+}
+
+// helpOf returns the help of a command, and reports whether the program accepts the command with the given flags.
+func helpOf(m *harness.Machine, command string, flags ...string) (help string, accepted bool) {
+	args := append(strings.Fields(command), "--help")
+	for _, flag := range flags {
+		args = append(args, flag+"=1")
 	}
+	p := m.Parley(args...)
+	accepted = p.Wait() == 0
+	return p.Out(), accepted
+}
+
+// During an upgrade, the released command talks to the current agent. Each route is called with an unknown parameter.
+// If the route exists, the agent rejects that parameter by name, and does nothing else.
+func TestSocketRoutes(t *testing.T) {
+	t.Parallel()
+	const parameter = "no-such-parameter"
+	m := harness.NewMachine(t)
+	m.Agent("node1")
+	socket := &http.Transport{
+		DisableKeepAlives: true,
+		DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
+			return new(net.Dialer).DialContext(ctx, "unix", socketOf(m, "node1"))
+		},
+	}
+	placeholder := regexp.MustCompile(`\{\w+\}`)
+	var lost []string
+	for _, route := range lines(latest.file(t, "socket.txt")) {
+		method, path, _ := strings.Cut(placeholder.ReplaceAllString(route, "1"), " ")
+		request, err := http.NewRequestWithContext(t.Context(), method, "http://agent"+path+"?"+parameter, nil)
+		check(t, err)
+		response, err := socket.RoundTrip(request)
+		check(t, err)
+		body, err := io.ReadAll(response.Body)
+		check(t, errors.Join(err, response.Body.Close()))
+		if !strings.Contains(string(body), parameter) {
+			lost = append(lost, route)
+		}
+	}
+	checkBreaks(t, "route", lost)
 }
 
 // The gateway's own tests check it against its OpenAPI document. This test checks that the current document still
-// contains everything in the released documents.
+// contains everything in the released document.
 func TestHTTPRoutes(t *testing.T) {
 	t.Parallel()
 	m, token := harness.NewMachine(t), strings.Repeat("0123456789abcdef", 4)
@@ -69,30 +120,15 @@ func TestHTTPRoutes(t *testing.T) {
 	check(t, err)
 	defer response.Body.Close()
 
-	var current map[string]any
+	var current, released map[string]any
 	check(t, json.NewDecoder(response.Body).Decode(&current))
-	have := surface(current)
-	eachRelease(t, func(t *testing.T, r release) {
-		var old map[string]any
-		check(t, json.Unmarshal(r.file(t, "openapi.json"), &old))
-		want := surface(old)
-		for _, name := range slices.Sorted(maps.Keys(want)) {
-			if !have[name] && !have[raisedLimits[name]] {
-				t.Errorf("missing from the OpenAPI document:%s", name)
-			}
-		}
-		t.Logf("compared %d names", len(want))
-	})
-}
-
-// raisedLimits maps each released limit that has since been raised to its current entry.
-var raisedLimits = map[string]string{
-	" schemas ClientFrame oneOf listen properties slots maximum 256": " schemas ClientFrame oneOf listen properties slots maximum 1024",
+	check(t, json.Unmarshal(latest.file(t, "openapi.json"), &released))
+	checkBreaks(t, "openapi", missing(surface(released), surface(current)))
 }
 
 // surface lists the routes, parameters, JSON keys, types and codes of an OpenAPI document. It omits descriptions,
 // examples and error responses.
-func surface(doc map[string]any) map[string]bool {
+func surface(doc map[string]any) []string {
 	names := make(map[string]bool)
 	var walk func(path, key string, v any)
 	walk = func(path, key string, v any) {
@@ -114,7 +150,7 @@ func surface(doc map[string]any) map[string]bool {
 	}
 	walk("", "", doc["paths"])
 	walk("", "", doc["components"])
-	return names
+	return slices.Sorted(maps.Keys(names))
 }
 
 // frameType returns a space followed by the frame type that a schema describes, or "" for other schemas. With the type

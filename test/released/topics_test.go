@@ -8,40 +8,37 @@ import (
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
-// A 0.4 node cannot declare its subscription patterns and published topics to the homes. Even so, once a subscription
-// is confirmed on any node, it receives the next message from every publisher, including one that has not used the
-// topic before.
+// Once a subscription is confirmed on a node of either version, it receives the next message from every publisher,
+// including one that has not used the topic before.
 func TestTopicsInFleetWithReleasedNodes(t *testing.T) {
 	needHistory(t)
 	t.Parallel()
-	eachReleaseBetween(t, v04, slowTestsBefore(), func(t *testing.T, r release) {
-		released, current := r.build(t), harness.Build(t)
-		for name, second := range map[string]string{"released leaf": current, "released leaf and home": released} {
-			t.Run(name, func(t *testing.T) {
-				m := newMachine(t, "shop")
-				m.Start(current, "ca", "init").End(0)
-				m.Start(current, "ca", "issue", "hub1", "hub2", "old", "a", "b", "cli").End(0)
-				hub := startMember(t, m, current, "hub1")
-				nodes := []*agent{hub, startMember(t, m, second, "hub2", "--join", hub.addr)}
-				for _, leaf := range [][2]string{{"a", current}, {"b", current}, {"old", released}} {
-					n := startMember(t, m, leaf[1], leaf[0], "--leaf=on", "--join", hub.addr)
-					n.command("publish", "for."+n.name, "nobody has subscribed yet").Wait()
-					n.command("publish", "for.old", "nobody has subscribed yet").Wait()
-					nodes = append(nodes, n)
+	released, current := latest.build(t), harness.Build(t)
+	for name, second := range map[string]string{"released leaf": current, "released leaf and home": released} {
+		t.Run(name, func(t *testing.T) {
+			m := newMachine(t, "shop")
+			m.Start(current, "ca", "init").End(0)
+			m.Start(current, "ca", "issue", "hub1", "hub2", "old", "a", "b", "cli").End(0)
+			hub := startMember(t, m, current, "hub1")
+			nodes := []*agent{hub, startMember(t, m, second, "hub2", "--join", hub.addr)}
+			for _, leaf := range [][2]string{{"a", current}, {"b", current}, {"old", released}} {
+				n := startMember(t, m, leaf[1], leaf[0], "--leaf=on", "--join", hub.addr)
+				n.command("publish", "for."+n.name, "nobody has subscribed yet").Wait()
+				n.command("publish", "for.old", "nobody has subscribed yet").Wait()
+				nodes = append(nodes, n)
+			}
+			for _, to := range nodes[1:] {
+				subscriber := to.command("subscribe", "for."+to.name)
+				subscriber.Await("subscribed")
+				for _, from := range nodes {
+					contains(t, from.command("publish", "--acked", "for."+to.name, "from "+from.name).End(0), to.name)
 				}
-				for _, to := range nodes[1:] {
-					subscriber := to.command("subscribe", "for."+to.name)
-					subscriber.Await("subscribed")
-					for _, from := range nodes {
-						contains(t, from.command("publish", "--acked", "for."+to.name, "from "+from.name).End(0), to.name)
-					}
-					for _, program := range []string{current, released} {
-						publish := m.Start(program, "publish", "--join", hub.addr, "--identity", "cli", "--acked", "for."+to.name, "from a command")
-						contains(t, publish.End(0), to.name)
-					}
-					subscriber.Kill()
+				for _, program := range []string{current, released} {
+					publish := m.Start(program, "publish", "--join", hub.addr, "--identity", "cli", "--acked", "for."+to.name, "from a command")
+					contains(t, publish.End(0), to.name)
 				}
-			})
-		}
-	})
+				subscriber.Kill()
+			}
+		})
+	}
 }

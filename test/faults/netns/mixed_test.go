@@ -9,11 +9,11 @@ import (
 )
 
 // A server, a cloud machine and three laptops are partly upgraded. TestMixedNetworks in test/released runs this test
-// with the binary of each release.
+// with the released program.
 func TestUpgradeAcrossSites(t *testing.T) {
 	released := os.Getenv("PARLEY_CHILD_RELEASED_PROGRAM")
 	if released == "" {
-		t.Skip("needs the program of a release; run .ci/run mixed")
+		t.Skip("needs the released program; run .ci/run mixed")
 	}
 	t.Parallel()
 	for name, old := range map[string][]string{

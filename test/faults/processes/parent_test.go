@@ -23,7 +23,7 @@ import (
 	"github.com/parley-mesh/parley/test/tools/history"
 )
 
-// envReleased holds the path of this package's test binary from an older release. If it is set, every second worker
+// envReleased holds the path of this package's test binary from the released version. If it is set, every second worker
 // runs that binary, and each restart switches a worker's version.
 const envReleased = "PARLEY_CHILD_RELEASED_WORKER"
 

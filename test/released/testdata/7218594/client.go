@@ -1,4 +1,4 @@
-// This program uses every kind of call in the Go client of release 0.5, and panics if a result is wrong.
+// This program uses every kind of call in the Go client of 7218594, and panics if a result is wrong.
 // It needs the agent "a" with a data directory, the map "flags", and a command on the topic "fails" that prints "out"
 // and exits with 3.
 package main
