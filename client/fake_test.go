@@ -184,9 +184,9 @@ func TestOverdueBroadcastOrWaitingSendIsNotCanceled(t *testing.T) {
 
 func TestAgentThatIsTooOldIsRefused(t *testing.T) {
 	t.Parallel()
-	err := fakeAgent(t, fakeSession{welcome: `"version":1`}).Send(t.Context(), "a", "t", nil)
+	err := fakeAgent(t, fakeSession{welcome: `"version":6`}).Send(t.Context(), "a", "t", nil)
 	wantError(t, err, client.ErrNotDelivered)
-	if !strings.Contains(err.Error(), "upgrade") {
+	if !strings.Contains(err.Error(), "0.5 or older") {
 		t.Errorf("got %v, want advice to upgrade", err)
 	}
 }

@@ -3,12 +3,8 @@
 package main
 
 import (
-	"context"
 	"fmt"
 	"io"
-	"net"
-	"net/http"
-	"net/http/httputil"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -63,31 +59,6 @@ func (h *host) startOpen(args ...string) (p *process, write func(string)) {
 	}
 }
 
-// withoutSessions returns the socket of a proxy for an agent. The proxy rejects sessions, as older releases do.
-func (h *host) withoutSessions(agent string) (socket string) {
-	socket = filepath.Join(h.dir, "earlier")
-	ln, err := net.Listen("unix", socket)
-	if err != nil {
-		h.t.Fatal(err)
-	}
-	transport := &http.Transport{DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
-		return new(net.Dialer).DialContext(ctx, "unix", filepath.Join(h.dir, "parley", agent+".sock"))
-	}}
-	routes := http.NewServeMux()
-	routes.HandleFunc("/v1/session", func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusBadRequest) })
-	routes.Handle("/", &httputil.ReverseProxy{Transport: transport, FlushInterval: -1, Rewrite: func(r *httputil.ProxyRequest) {
-		r.Out.URL.Scheme, r.Out.URL.Host = "http", "parley"
-		r.Out.Header.Del("Expect")
-	}})
-	server := &http.Server{Handler: routes}
-	go server.Serve(ln)
-	h.t.Cleanup(func() {
-		server.Close()
-		transport.CloseIdleConnections()
-	})
-	return socket
-}
-
 // wantExit checks the exit code, and that standard error contains each of texts.
 func (r result) wantExit(t *testing.T, code int, texts ...string) {
 	t.Helper()
@@ -105,14 +76,12 @@ func TestLinesArriveInOrder(t *testing.T) {
 	h := linesHost(t)
 	one := h.agent("node1", "--data-dir", "data")
 	h.agent("node2", "--join", one.addr)
-	earlier := h.withoutSessions("node1")
 	for i, c := range []struct {
 		command string
 		lines   int
 	}{
 		{"publish", 20_000}, {"publish --json", 2000}, {"publish --acked --parallel 1", 50},
 		{"push node2", 2000}, {"send --parallel 1 node2", 50}, {"send --outbox node2", 200},
-		{"publish --socket " + earlier, 50}, {"push node2 --socket " + earlier, 50},
 		{"publish --wait --join " + one.addr, 50}, {"push node2 --join " + one.addr, 50},
 	} {
 		topic, input := fmt.Sprint("topic", i), numbered(1, c.lines)
@@ -135,14 +104,12 @@ func TestRequestLines(t *testing.T) {
 	h.listen("node1", "--topic", "default", "--exec", "cat")
 	h.listen("node1", "--topic", "odd", "--exec", `read n; [ $((n % 2)) = 1 ] && printf '%s\nis odd\r\n' $n`)
 
-	for _, agent := range []string{"--agent=node1", "--socket=" + h.withoutSessions("node1")} {
-		r := h.feed("\ufeffa\r\n\n\xff\x00\n"+numbered(1, 30)+"last", "request", "--lines", agent, "node1")
-		if r.code != 0 || r.out != "a\n\n\xff\x00\n"+numbered(1, 30)+"last\n" {
-			t.Errorf("%s: got %+v, want each line echoed", agent, r)
-		}
+	r := h.feed("\ufeffa\r\n\n\xff\x00\n"+numbered(1, 30)+"last", "request", "--lines", "node1")
+	if r.code != 0 || r.out != "a\n\n\xff\x00\n"+numbered(1, 30)+"last\n" {
+		t.Errorf("got %+v, want each line echoed", r)
 	}
 
-	r := h.feed(numbered(1, 4), "request", "--lines", "--keep-going", "-t", "odd", "node1")
+	r = h.feed(numbered(1, 4), "request", "--lines", "--keep-going", "-t", "odd", "node1")
 	r.wantExit(t, 6, "2 of 4 lines handled; HANDLER FAILED: lines 2, 4\n", "line 2: request to node1 failed", "several lines")
 	if r.out != "1\\nis odd\n\n3\\nis odd\n\n" {
 		t.Errorf("got replies %q, want escaped replies for lines 1 and 3, and empty lines for 2 and 4", r.out)
@@ -282,20 +249,6 @@ func TestSubscribeToSeveralPatterns(t *testing.T) {
 	draining := h.subscribe("a", "b")
 	draining.signal(syscall.SIGTERM)
 	draining.wantExit(0)
-}
-
-func TestListenersAtAnAgentWithoutSessions(t *testing.T) {
-	h := linesHost(t)
-	h.agent("node1")
-	earlier := h.withoutSessions("node1")
-	subscriber := h.subscribe("--socket", earlier, "--raw", "news")
-	h.start("", "listen", "--socket", earlier, "--exec", "tr a-z A-Z").awaitStderr("listening")
-	h.must("publish", "--acked", "news", "first")
-	subscriber.awaitStdout("first\n")
-	if got := h.must("request", "node1", "shout"); got != "SHOUT" {
-		t.Errorf("got reply %q, want SHOUT", got)
-	}
-	h.fails(1, []string{"older release"}, "subscribe", "--socket", earlier, "a", "b")
 }
 
 func TestFrozenSubscriberReportsMessagesLostAtShutdown(t *testing.T) {

@@ -240,7 +240,7 @@ func TestOutboxVerbs(t *testing.T) {
 	h.fails(1, []string{"ID"}, "outbox", "rm")
 	h.fails(1, []string{"outbox lst", "did you mean ls"}, "outbox", "lst")
 	eventually(t, "completion, which gives up on a slow agent, offers the message", func() bool {
-		return h.must("outbox", "rm", "--generate-bash-completion") == "node9/1\n"
+		return h.must("__complete=", "outbox", "rm") == "node9/1\n"
 	})
 
 	h.fails(1, []string{"--ttl", "positive"}, "send", "--outbox", "node7", "x", "--ttl", "0s")

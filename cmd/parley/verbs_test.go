@@ -304,11 +304,11 @@ func TestProgramVerbs(t *testing.T) {
 	if got := printedBy(t, "send", "node2", "--help"); !strings.Contains(got, "EXAMPLES") || !strings.Contains(got, "PARLEY_SEND_TOPIC") {
 		t.Errorf("send --help lacks the examples or the variables:\n%s", got)
 	}
-	if got := printedBy(t, "mem", "--generate-bash-completion"); got == "" {
+	if got := printedBy(t, "__complete=mem"); got == "" {
 		t.Error("got no completion for a command prefix")
 	}
 	h.agent("node7")
-	eventually(t, "an earlier script completes a node", func() bool { return h.must("send", "--generate-bash-completion") == "node7\n" })
+	eventually(t, "a node name is completed", func() bool { return h.must("__complete=", "send") == "node7\n" })
 }
 
 func TestDemo(t *testing.T) {

@@ -144,17 +144,13 @@ func TestCommandDeclarationsAreValid(t *testing.T) {
 func TestCompletionRequestNeverRunsTheCommand(t *testing.T) {
 	t.Setenv("XDG_RUNTIME_DIR", t.TempDir())
 	t.Setenv("PARLEY_SOCKET_DIR", t.TempDir()) // no agent here
-	const completionFlag = "--generate-bash-completion"
 	for _, c := range newProgram().Commands {
 		for _, words := range [][]string{{}, {"-"}, {"--"}, {"--", ""}, {"x", "--"}, {"--", "x"}, {"x", "--", "y"}} {
-			args := append(append([]string{"parley", c.Name}, words...), completionFlag)
+			args := append([]string{"parley", "__complete=", c.Name}, words...)
 			var out, errOut bytes.Buffer
 			code := Run(t.Context(), args, Streams{Stdin: strings.NewReader(""), Stdout: &out, Stderr: &errOut})
-			if code != 0 || errOut.Len() > 0 || strings.Contains(out.String(), completionFlag) {
+			if code != 0 || errOut.Len() > 0 {
 				t.Errorf("%q: exit code %d, %q, %q", args[1:], code, out.String(), errOut.String())
-			}
-			if finished := len(words) > 1 && words[len(words)-1] != "--"; finished && out.Len() > 0 {
-				t.Errorf("%q: got %q, want no candidates", args[1:], out.String())
 			}
 		}
 	}

@@ -27,7 +27,7 @@ func cannedAgent(t *testing.T, answers map[string]string) *admin.Client {
 	server := &httptest.Server{Listener: socket, Config: &http.Server{
 		Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			answer, ok := answers[r.URL.Path]
-			if !ok {
+			if !ok && r.URL.Path != api.PathSession {
 				t.Errorf("unexpected call of %s", r.URL.Path)
 			}
 			if strings.HasPrefix(answer, `{"code":`) {

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/cli"
+	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/control/socket/sockettest"
 )
 
@@ -23,7 +24,10 @@ func runAgainst(t *testing.T, agent http.HandlerFunc, stdout io.Writer, args ...
 	if err != nil {
 		t.Fatal(err)
 	}
-	server := &http.Server{Handler: agent, ReadHeaderTimeout: time.Minute}
+	routes := http.NewServeMux()
+	routes.Handle("/", agent)
+	routes.Handle(api.PathSession, http.NotFoundHandler()) // keeps the version check away from agent
+	server := &http.Server{Handler: routes, ReadHeaderTimeout: time.Minute}
 	go server.Serve(l)
 	defer server.Close()
 	args = append(append([]string{"parley"}, args...), "--socket", path)
@@ -54,7 +58,7 @@ func TestListTimesOutOnUnresponsiveAgent(t *testing.T) {
 	}
 }
 
-func TestTimesAreNormalizedForOlderAgents(t *testing.T) {
+func TestTimesAreNormalizedForTheAgent(t *testing.T) {
 	var out bytes.Buffer
 	exit := runAgainst(t, func(w http.ResponseWriter, r *http.Request) {
 		if q := r.URL.Query(); q.Get("at") != "2020-01-01T09:00:00Z" || q.Get("ttl") != "36h0m0s" {

@@ -26,7 +26,7 @@ func (j *jobFlags) declare(f *command.Flags, o *api.JobOptions) {
 }
 
 // accept validates the job flags, and converts --at to RFC 3339. The client must convert it, because the agent does not
-// know the user's time zone, and older agents accept no other format.
+// know the user's time zone.
 func (j *jobFlags) accept(to *api.SendOptions) error {
 	if at, err := humantime.ParseTime(to.At, time.Local); err == nil { // CheckOptions reports an invalid time
 		to.At = at.UTC().Format(time.RFC3339Nano)

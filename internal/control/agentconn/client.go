@@ -7,6 +7,7 @@ import (
 	"net"
 	"net/http"
 	"net/url"
+	"sync/atomic"
 	"time"
 
 	"github.com/parley-mesh/parley/internal/control/api"
@@ -30,6 +31,8 @@ type Client struct {
 	language string // the client library's language; empty for a command
 	dial     func(context.Context) (net.Conn, error)
 	http     *http.Client
+
+	isSupported atomic.Bool // the agent has announced minVersion or later
 }
 
 // New returns a client for the agent whose socket is at path. The client connects on the first call. It follows the

@@ -7,5 +7,5 @@
 //
 // Package client instead uses a [Link], which carries all of its calls and streams over one [SharedSession].
 //
-// The agent may run an older release than its caller. The fallbacks for that are in compat.go.
+// An agent of Parley 0.5 or older is refused before any request reaches it (version.go).
 package agentconn

@@ -39,7 +39,7 @@ func (c *Client) Pipe(ctx context.Context, to api.SendOptions, within time.Durat
 	}()
 	req.Header.Set("Content-Type", api.TypeRaw)
 	req.Close = true // the agent closes a connection whose request it has not read completely
-	resp, err := c.http.Do(req)
+	resp, err := c.roundTrip(req)
 	if err != nil {
 		return c.unreachable(ctx, err, "")
 	}

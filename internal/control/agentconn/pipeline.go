@@ -47,7 +47,7 @@ type Result struct {
 // OpenPipeline connects to the agent, waiting up to timeout if it is not running. Each quiet message has the same
 // timeout. The caller must call Close.
 //
-// Any error is ErrNoSessions or an *api.Fault.
+// Any error is an *api.Fault.
 func (c *Client) OpenPipeline(ctx context.Context, timeout time.Duration) (*Pipeline, error) {
 	p := &Pipeline{client: c, timeout: timeout, results: make(chan Result, MaxCalls), closed: make(chan struct{})}
 	opening, cancelOpening := context.WithTimeout(ctx, timeout+helloTimeout)

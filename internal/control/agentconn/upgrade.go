@@ -17,6 +17,9 @@ var errNoUpgrade = errors.New("the agent responded without a protocol upgrade")
 //
 // Any error is errNoUpgrade or an *api.Fault.
 func (c *Client) Upgrade(ctx context.Context, path string, q url.Values, protocol string) (*net.UnixConn, http.Header, error) {
+	if err := c.checkVersion(ctx); err != nil {
+		return nil, nil, err
+	}
 	control, err := c.dial(ctx)
 	if err != nil {
 		return nil, nil, c.unreachable(ctx, err, "")

@@ -21,8 +21,7 @@ func (d *Directory) Router() underlay.Router { return router{d} }
 
 type router struct{ d *Directory }
 
-// Dial returns underlay.ErrDirect if the caller should dial directly, including when the agent is unreachable or too
-// old to dial for other processes.
+// Dial returns underlay.ErrDirect if the caller should dial directly, including when the agent is unreachable.
 func (r router) Dial(ctx context.Context, node, service, address string) (net.Conn, error) {
 	q := url.Values{api.ParamNode: {node}, api.ParamService: {service}, api.ParamEndpoint: {address}}
 	if deadline, ok := ctx.Deadline(); ok {

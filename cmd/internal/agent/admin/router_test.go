@@ -6,7 +6,6 @@ import (
 	"io"
 	"log/slog"
 	"net"
-	"net/http"
 	"path/filepath"
 	"strings"
 	"sync"
@@ -15,7 +14,6 @@ import (
 
 	"github.com/parley-mesh/parley/cmd/internal/agent/admin"
 	"github.com/parley-mesh/parley/cmd/internal/agent/server"
-	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/control/socket"
 	"github.com/parley-mesh/parley/internal/control/socket/sockettest"
 	"github.com/parley-mesh/parley/internal/net/underlay"
@@ -34,7 +32,7 @@ func (r *routing) Router() underlay.Router { return r }
 
 func (r *routing) Dial(_ context.Context, node, _, _ string) (net.Conn, error) {
 	switch node {
-	case "released":
+	case "unshared":
 		return nil, underlay.ErrDirect
 	case "asleep":
 		return nil, errors.New("no home of asleep answers")
@@ -228,23 +226,12 @@ func TestDialsThatTheAgentDoesNotMake(t *testing.T) {
 	if err := dial("asleep"); err == nil || !strings.Contains(err.Error(), "no home of asleep answers") {
 		t.Errorf("failing dial: got %v, want the agent's error", err)
 	}
-	if err := dial("released"); err != underlay.ErrDirect {
+	if err := dial("unshared"); err != underlay.ErrDirect {
 		t.Errorf("provider without a shared port: got %v, want ErrDirect", err)
 	}
 	stop()
 	if err := dial("member"); err != underlay.ErrDirect {
 		t.Errorf("without an agent: got %v, want ErrDirect", err)
-	}
-
-	released := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-		w.WriteHeader(http.StatusBadRequest)
-		_, _ = io.WriteString(w, `{"code":"`+string(api.CodeUsage)+`","error":"the agent has no POST /v1/dial"}`)
-	})}
-	ln := listen(t, "unix", path)
-	go released.Serve(ln)
-	defer released.Close()
-	if err := dial("member"); err != underlay.ErrDirect {
-		t.Errorf("agent without the route: got %v, want ErrDirect", err)
 	}
 }
 

@@ -96,25 +96,3 @@ func TestSocketRejectsUnknownOptions(t *testing.T) {
 		t.Errorf("option of another message kind: got %d %s, want 400", w.Code, w.Body)
 	}
 }
-
-func TestSocketAcceptsOptionsOfOlderReleases(t *testing.T) {
-	const listener = "?topic=t&group=@g&answer=true&watch=false&paused=false&slots=1&limit=0"
-	for _, request := range []string{
-		"POST send?node=@g&topic=t&wait=false&ttl=1h&owner=o&idempotent=true&header=a=b&force=true",
-		"POST push?node=n&topic=t&wait=true",
-		"POST ping?node=@g&topic=&wait=false&owner=o",
-		"POST outbox?node=n&topic=t&wait=true&ttl=1h&force=true&idempotent=true&once=false",
-		"POST broadcast?node=&topic=t&reliable=false&alive=true",
-		"POST broadcast/group?to=@g&topic=t&reliable=true",
-		"POST publish?node=&topic=t&wait=true&acked=false&keep=false&require=true",
-		"GET listen" + listener, "GET watch" + listener, "GET enter" + listener,
-		"POST listen/s/1?error=true&declined=true&not_started=true&returned=true&not_now=true&never=true",
-		"GET providers?service=s", "GET lookup?node=n&service=s", "POST offer?session=s&service=s&endpoint=e&shared=true",
-		"GET outbox?node=&dead=false",
-	} {
-		method, target, _ := strings.Cut(request, " ")
-		if w := askSocket(t, method, "/v1/"+target); w.Code != 200 {
-			t.Errorf("%s: got %d %s, want 200", request, w.Code, w.Body)
-		}
-	}
-}
