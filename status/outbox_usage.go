@@ -45,9 +45,9 @@ func (r *Reporter) warnOfLocalJob(log *slog.Logger) {
 	}
 }
 
-func (r *Reporter) outboxUsage(handlers []Handler) *replication.Usage {
+func (r *Reporter) outboxUsage(handlers []Handler) replication.Usage {
 	r.mu.Lock()
-	usage := &replication.Usage{StoresLocally: time.Since(r.localJobAt) < localJobRetention}
+	usage := replication.Usage{StoresLocally: time.Since(r.localJobAt) < localJobRetention}
 	r.mu.Unlock()
 	self, _ := r.parts.Cluster.Member(r.parts.Cluster.Name())
 	for service := range self.Services {
@@ -71,9 +71,7 @@ func (r *Reporter) outboxUsage(handlers []Handler) *replication.Usage {
 	return boundUsage(usage)
 }
 
-func boundUsage(u *replication.Usage) *replication.Usage {
-	if u != nil {
-		u.Groups, u.JobGroups, u.Denials = first(maxList, u.Groups), first(maxList, u.JobGroups), first(maxForbidden, u.Denials)
-	}
+func boundUsage(u replication.Usage) replication.Usage {
+	u.Groups, u.JobGroups, u.Denials = first(maxList, u.Groups), first(maxList, u.JobGroups), first(maxForbidden, u.Denials)
 	return u
 }

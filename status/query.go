@@ -33,14 +33,17 @@ type Query struct {
 	Peer string `json:"peer,omitempty"`
 }
 
+// noPeer is a Query.Peer that matches no node, so that the report skips the slow port checks.
+const noPeer = "-"
+
 type wireQuery struct {
 	Query
 	Backlog bool   `json:"backlog,omitempty"` // requests only the job counts
 	Group   string `json:"group,omitempty"`   // with Backlog, selects a single group
 }
 
-// ErrUnsupported means that a node does not support the status query, because it runs an earlier release or
-// was assembled without package parley.
+// ErrUnsupported means that a node does not support the status query, because it was assembled without
+// package parley.
 var ErrUnsupported = errors.New("the node does not support the status query")
 
 // Answer is a node's report, together with an estimate of that node's clock skew.
@@ -137,8 +140,8 @@ func (r *Reporter) answer(ctx context.Context, from string, body []byte) ([]byte
 // that is not enough, it omits the membership.
 func encodeWithin(limit int, report *Report) ([]byte, error) {
 	extra := friend.Of(report)
-	jobs := &extra.backlog
-	wire := wireReport{report, jobs, extra.replication, extra.overloads, extra.outboxUsage, extra.activity}
+	wire := wireReport{report, extra.backlog, extra.replication, extra.overloads, extra.outboxUsage, extra.activity}
+	jobs := &wire.Backlog
 	for {
 		b, err := json.Marshal(wire)
 		switch {

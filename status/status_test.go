@@ -159,13 +159,6 @@ func TestHistoryIsTruncatedBeforeBacklog(t *testing.T) {
 	}
 }
 
-func TestEmptyGroupOfAnEarlierReleaseIsNotOffline(t *testing.T) {
-	r, err := parseReport([]byte(`{"waiting":[{"node":"@g","why":"the receiver is offline"},{"node":"n","why":"the receiver is offline"}]}`))
-	if err != nil || r.Waiting[0].Why != "the group has no workers" || r.Waiting[1].Why != "the receiver is offline" {
-		t.Errorf("got %+v, %v; want only the group's reason changed, to no workers", r, err)
-	}
-}
-
 func FuzzReport(f *testing.F) {
 	fuzzing.Add(f, []byte(`{"version":"v1.0.0","begun":"2026-01-02T03:04:05Z","links":[{"peer":"a","instance":"7","udp":"open"}],"later":1}`))
 	fuzzing.Add(f, []byte(`{"begun":"2026-01-02T03:04:05+24:00"}`))

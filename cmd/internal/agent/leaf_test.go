@@ -2,7 +2,6 @@ package agent
 
 import (
 	"errors"
-	"fmt"
 	"net/netip"
 	"regexp"
 	"testing"
@@ -18,7 +17,6 @@ func TestDialBackErrorsNameFlags(t *testing.T) {
 	}{
 		{"10.0.0.2:7946", "10.0.0.2", cluster.ErrLeafForbidden, `--leaf auto, or open or publish TCP port 7946`},
 		{"192.168.1.2:7946", "10.0.0.2", cluster.ErrLeafNeedsIdentity, `come from 10.0.0.2; .* --identity .* --advertise 10.0.0.2:PORT$`},
-		{"127.0.0.1:7946", "10.0.0.2", fmt.Errorf("%w, and old is not", cluster.ErrNeedsUpgrade), `old is not\. Upgrade .* --bind 0.0.0.0:7946$`},
 		{"[fd00::2]:7946", "fd00::9", errors.New("no home\nis free"), `is free\. Check --max-leaves .* --advertise \[fd00::9\]:PORT$`},
 	} {
 		err := &cluster.DialBackError{

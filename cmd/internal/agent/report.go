@@ -18,7 +18,7 @@ func (a *Agent) feedReports() {
 		}
 		return append(all, a.eventHandlers.failing()...)
 	})
-	a.parts.Status.SetMaps(a.reportedMaps)
+	friend.Of(a.parts.Status).SetMaps(a.reportedMaps)
 	a.parts.Status.SetReload(func() status.Reload {
 		last := a.lastReload()
 		if last == nil {

@@ -13,8 +13,7 @@ func caAdoptCommand() *command.Command {
 		Name: "adopt", Dangerous: true, Summary: "switch a cluster from manually issued certificates to invitations", ArgumentFlag: "issuer",
 		Description: `Gives the cluster a charter, without restarting any node. The charter accepts your
 certificate, those of the current members, and those in the CA's log. Repeat the command
-when other nodes come back. Upgrade all nodes first, because releases without this command
-cannot join afterwards.
+when other nodes come back.
 
 The charter takes over the revocations, and the CA's "policy" file if all live members use it.
 

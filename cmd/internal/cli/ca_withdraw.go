@@ -19,7 +19,7 @@ pass the ID from "parley ca list". An invitation for a NAME can be withdrawn onl
 issuer responds and has been running since it was created. Otherwise, revoke the name.
 
 The issuers enforce the withdrawal of a pattern. The command lists issuers that have not
-confirmed or that run release 0.4, and then exits with code 6. It is safe to repeat.`,
+confirmed, and then exits with code 6. It is safe to repeat.`,
 		Examples: `
 $ parley ca invite 'batch-*' > invitation
 $ parley ca withdraw 'batch-*'`,

@@ -8,7 +8,6 @@ import (
 	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/messaging/fanout"
 	"github.com/parley-mesh/parley/internal/monitor/backlog"
-	"github.com/parley-mesh/parley/status"
 )
 
 // Backlog asks the nodes how many jobs they store for one group, or for each group if group is empty. It asks all live
@@ -62,11 +61,8 @@ func (e *evidence) backlog() backlog.Summary {
 }
 
 func unanswered(err error) backlog.Report {
-	switch {
-	case lacksMessaging(err): // such a node has no outbox
+	if lacksMessaging(err) { // such a node has no outbox
 		return backlog.Report{}
-	case errors.Is(err, status.ErrUnsupported):
-		return backlog.Report{Incomplete: backlog.OlderVersion}
 	}
 	return backlog.Report{Incomplete: backlog.NoResponse}
 }

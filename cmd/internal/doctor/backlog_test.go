@@ -12,7 +12,6 @@ import (
 	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/monitor/backlog"
 	"github.com/parley-mesh/parley/outbox"
-	"github.com/parley-mesh/parley/status"
 )
 
 func storeJobs(s *site, node int, group string, n int, opts outbox.Options) {
@@ -57,10 +56,6 @@ func TestBacklogOfCluster(t *testing.T) {
 		s.up(6, func(_ int, c *parley.Config) { c.DataDir = s.TempDir() })
 		storeJobs(s, 2, "@video", 3, outbox.Options{})
 		storeJobs(s, 2, "@mail", 1, outbox.Options{TTL: time.Second})
-		storeJobs(s, 3, "@video", 1, outbox.Options{})
-		for _, older := range []int{3, 4} { // node4 has no jobs, so its count is complete
-			s.alter(older, func(*status.Report) {})
-		}
 		s.check(s.nodes[5].Mail.Reserve("$status", nil))
 		s.check(s.nodes[5].Mail.Reserve("$status", func(context.Context, string, []byte) ([]byte, error) { return nil, errors.New("broken") }))
 		s.kill(6)
@@ -73,7 +68,7 @@ func TestBacklogOfCluster(t *testing.T) {
 			if g := got.Groups; len(g) != 2 || g[0].Jobs != (backlog.Jobs{Dead: 1}) || g[1].Waiting != 5 || g[1].OldestSeconds < 60 {
 				s.Errorf("got the groups %+v, want 1 dead job and 5 waiting", g)
 			}
-			if want := "node5 (no response); node6 (offline); node3 (older version)"; got.Uncounted != want {
+			if want := "node5 (no response); node6 (offline)"; got.Uncounted != want {
 				s.Errorf("uncounted: %q, want %q", got.Uncounted, want)
 			}
 		}

@@ -101,7 +101,7 @@ func (e *evidence) behindCharter(latest status.Trust) (found []Finding) {
 		found = append(found, Finding{
 			Result: Fail, Nodes: behind, Peers: current, Title: subject(behind, "does", "do") + " not have the charter of " + names(current),
 			Why: "It was signed at " + date(latest.Signed) + ". " + consequence,
-			Do:  "Upgrade any node that runs an older release. Otherwise, publish the charter again. This command lists the nodes that do not accept it:", Command: syncCharter,
+			Do:  "Publish the charter again. This command lists the nodes that do not accept it:", Command: syncCharter,
 		})
 	}
 	if len(keyless) > 0 {

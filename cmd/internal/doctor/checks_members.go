@@ -19,8 +19,8 @@ func (n *node) lists(other *node) bool {
 		slices.ContainsFunc(other.inbound, func(l link) bool { return l.from == n && l.Failed.IsZero() })
 }
 
-// omits reports whether n's report proves that n does not list other as alive. Older releases report no list, and a
-// truncated list proves nothing outside its range of names.
+// omits reports whether n's report proves that n does not list other as alive. A truncated list proves nothing
+// outside its range of names.
 func (n *node) omits(other *node) bool {
 	alive := n.Membership.Alive
 	if len(alive) == 0 {

@@ -157,20 +157,20 @@ func mixedVersions(e *evidence) []Finding {
 	versions, usual := make(map[string][]string), ""
 	for _, n := range e.nodes {
 		if v := n.version(); v != "" {
-			if versions[v] = append(versions[v], n.Name); v != earlierRelease && len(versions[v]) > len(versions[usual]) {
+			if versions[v] = append(versions[v], n.Name); v != unknownVersion && len(versions[v]) > len(versions[usual]) {
 				usual = v
 			}
 		}
 	}
-	if len(versions) < 2 && versions[earlierRelease] == nil {
+	if len(versions) < 2 && versions[unknownVersion] == nil {
 		return nil
 	}
 	f := Finding{Result: Warn, Do: "Finish the upgrade, one node at a time. To see the version of every node:", Command: "parley top --count 1"}
 	var sentences []string
 	for v, nodes := range sorted(versions) {
 		described := name(v)
-		if v == earlierRelease {
-			described = "an older release, or is a Go program that uses only package `cluster`. Neither sends reports"
+		if v == unknownVersion {
+			described = "a Go program that does not use package `parley`, and therefore sends no reports"
 		}
 		sentences = append(sentences, subject(nodes, "runs ", "run ")+described+".")
 		if v != usual {

@@ -5,7 +5,6 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/monitor/replication"
 )
 
@@ -120,8 +119,7 @@ func (e *evidence) rejectingJobsOf(server string) (nodes []string) {
 	}
 	for n := range e.reporters {
 		list := replication.Servers(n.outboxAt())
-		canAsk := friend.Of(n.Report).OutboxUsage() != nil // older releases cannot ask a listed server
-		isKnown := slices.Contains(list, server) || canAsk && slices.ContainsFunc(list, confirms)
+		isKnown := slices.Contains(list, server) || slices.ContainsFunc(list, confirms)
 		if len(list) > 0 && !n.Expires.IsZero() && !isKnown {
 			nodes = append(nodes, n.Name)
 		}

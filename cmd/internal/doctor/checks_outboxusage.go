@@ -9,27 +9,7 @@ import (
 	"github.com/parley-mesh/parley/internal/monitor/replication"
 )
 
-// outboxUsage returns how n stores and handles group jobs. Older nodes do not report this, so it is inferred from their
-// backlog and handlers.
-func (n *node) outboxUsage() replication.Usage {
-	if usage := friend.Of(n.Report).OutboxUsage(); usage != nil {
-		return *usage
-	}
-	var usage replication.Usage
-	jobs := friend.Of(n.Report).Backlog()
-	for _, g := range jobs.Groups {
-		usage.StoresLocally = usage.StoresLocally || jobs.OutboxAt == "" && g.Total() > g.Dead
-		if jobs.HasShared {
-			usage.JobGroups = append(usage.JobGroups, g.Name)
-		}
-	}
-	for _, h := range n.Handlers {
-		if !h.Subscribes {
-			usage.Groups = append(usage.Groups, h.Groups...)
-		}
-	}
-	return usage
-}
+func (n *node) outboxUsage() replication.Usage { return friend.Of(n.Report).OutboxUsage() }
 
 func (n *node) worksFor(groups []string) bool {
 	entered := n.outboxUsage().Groups

@@ -48,7 +48,7 @@ func differingRevocations(e *evidence) (found []Finding) {
 		switch {
 		case n.Report != nil:
 			lists[n.Name] = rekey.RevocationList(n.Revoked)
-		case n.version() == earlierRelease:
+		case n.version() == unknownVersion:
 			lists[n.Name] = rekey.RevocationList{}
 		}
 	}
@@ -68,8 +68,8 @@ func differingRevocations(e *evidence) (found []Finding) {
 		found = append(found, Finding{
 			Result: Warn, Nodes: c.Unreported, Peers: c.Longest,
 			Title: "The revocation list of " + names(c.Unreported) + " is unknown",
-			Why:   longest + ". An older release does not report its list, so it may still serve a revoked node.",
-			Do:    "Finish the upgrade. Until then, compare the files on the machines:", Command: "sha256sum DIRECTORY/revoked",
+			Why:   longest + ". A Go program that does not use package `parley` does not report its list, so it may still serve a revoked node.",
+			Do:    "Compare the files on the machines:", Command: "sha256sum DIRECTORY/revoked",
 		})
 	}
 	return found

@@ -14,6 +14,7 @@ import (
 	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/testutil/simnet"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/outbox"
@@ -117,10 +118,6 @@ var faults = []struct {
 	plant func(*site)
 	want  string
 }{
-	{"data port of an earlier release", 0, func(s *site) {
-		s.up(5)
-		s.alter(2, func(r *status.Report) { r.Links[1].Rep, r.Links[1].Pull = status.Silent, status.Refused })
-	}, `FAIL data_port .* from node2 to node4 .* INPUT -s 127.1.0.2 -p tcp .* 7947,7948`},
 	{"TCP, one way", 0, firewall(func(from, to int, port string) bool { return from == 2 && to == 4 && port == "gossip" }),
 		`WARN gossip_tcp There is no direct route from node2 to node4 .* INPUT -s 127.1.0.2 -p tcp .* 7946`},
 	{"TCP, both ways", 0, firewall(func(from, to int, port string) bool { return from*to == 3 && port == "gossip" }),
@@ -164,8 +161,6 @@ var faults = []struct {
 		`WARN handshake .* node2 connects to 127.1.0.3:7946.* web server .* through node1`},
 	{"PROXY protocol", 0, balancerWithProxyProtocol, `WARN proxy_protocol A load balancer at 127.1.0.3 `},
 	{"PROXY protocol, from outside", 3, balancerWithProxyProtocol, `FAIL seed .* Disable the PROXY protocol`},
-	{"earlier release beside a leaf", 0, func(s *site) { withLeaf(s); s.earlier = "node2" },
-		`FAIL leaf_upgrade node2 runs an older release, which does not support leaves .* node3`},
 	{"member behind a firewall", 0, withHiddenMember,
 		`FAIL node_failed node3 cannot be dialed .* parley doctor --agent node3`},
 	{"member behind a firewall, from inside", 3, withHiddenMember,
@@ -203,12 +198,12 @@ var faults = []struct {
 		s.identityFile(1, "revoked", "node:node9")
 		s.identityFile(3, "revoked", "# lost\r\nnode:node9\r\n")
 	}, `FAIL revocation node2 and node4 have a different revocation list than node1 and node3 . .* 1 revocation\.`},
-	{"revoked, beside an earlier release", 0, func(s *site) {
+	{"revoked, beside a node without reports", 0, func(s *site) {
 		s.up(3, s.secured)
 		for i := range s.nodes {
 			s.identityFile(i, "revoked", "node:node9")
 		}
-		s.alter(3, func(r *status.Report) { r.Revoked = status.RevocationList{} })
+		s.check(s.nodes[3].Mail.Reserve("$status", nil))
 	}, `WARN revocation The revocation list of node3 is unknown`},
 	{"misspelt policy", 0, func(s *site) {
 		s.up(3, s.secured)
@@ -331,7 +326,7 @@ var faults = []struct {
 	{"options of a map", 0, func(s *site) {
 		s.up(3)
 		for i := 1; i <= 3; i++ {
-			s.nodes[i].Status.SetMaps(func() []status.Map { return []status.Map{{Name: "flags"}, {Name: "online", Owned: i < 3}} })
+			friend.Of(s.nodes[i].Status).SetMaps(func() []status.Map { return []status.Map{{Name: "flags"}, {Name: "online", Owned: i < 3}} })
 		}
 	}, `FAIL map_options The map online .* node3 holds it without options.* parley map`},
 	{"options of a program's map", 0, altered(func(r *status.Report) { r.Maps = []status.Map{{Name: "m", Conflict: "node2 differs"}} }), `FAIL map_options .*node2 differs`},
@@ -364,7 +359,7 @@ var faults = []struct {
 	{"versions", 0, altered(func(r *status.Report) { r.Version = "v9.0.0" }), `WARN versions node3 runs a different version .* node3 runs v9.0.0`},
 	{"versions without a commit", 0, altered(func(r *status.Report) { r.Version = "devel" }), // as releases up to 0.4 report it
 		`WARN versions node3 runs a different version .* node3 runs devel`},
-	{"earlier release", 0, func(s *site) { s.up(5); s.check(s.nodes[3].Mail.Reserve("$status", nil)) }, `WARN versions .* node3 runs an older release`},
+	{"node without reports", 0, func(s *site) { s.up(5); s.check(s.nodes[3].Mail.Reserve("$status", nil)) }, `WARN versions .* node3 runs a Go program`},
 	{"oversized report", 0, altered(func(r *status.Report) { r.Seeds = make([]status.Seed, 100) }), `WARN no_report node3 .* 100 entries`},
 }
 

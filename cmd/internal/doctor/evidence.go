@@ -62,7 +62,8 @@ type link struct {
 	*status.Link
 }
 
-const earlierRelease = "earlier release"
+// unknownVersion is the version of a node that does not support the status query.
+const unknownVersion = "unknown version"
 
 func (n *node) alive() bool { return n.Status == cluster.Alive }
 
@@ -71,7 +72,7 @@ func (n *node) version() string {
 	case n.Report != nil:
 		return text(n.Version)
 	case errors.Is(n.err, status.ErrUnsupported):
-		return earlierRelease
+		return unknownVersion
 	}
 	return ""
 }

@@ -89,7 +89,7 @@ func TestSplitClusters(t *testing.T) {
 		"three clusters":       {reported([]string{"a"}, []string{"b"}, []string{"c"}), 2},
 		"one large cluster":    {reported(large), 0},
 		"two large clusters":   {reported(large[:100], large[100:]), 1},
-		"earlier releases":     {two(func(a, b *node) { a.Membership, b.Membership = status.Membership{}, status.Membership{} }), 0},
+		"empty lists":          {two(func(a, b *node) { a.Membership, b.Membership = status.Membership{}, status.Membership{} }), 0},
 		"a report that is old": {two(func(a, _ *node) { a.Begun = a.Begun.Add(-2 * time.Second) }), 0},
 	} {
 		found := splitClusters(c.e)

@@ -78,9 +78,6 @@ func TestNodesThatBypassTheSharedOutbox(t *testing.T) {
 		"worker by its tag":             {"", func(s *site) { s.hostJobsFor("@role=web") }, worker},
 		"worker with the flag":          {"node1", enter("workers", "@workers"), ""},
 		"group that gets only requests": {"", enter("api", "@workers"), idle},
-		"older worker": {"", func(s *site) {
-			s.alter(2, func(r *status.Report) { r.Handlers = []status.Handler{{Groups: []string{"@workers"}}} })
-		}, worker},
 	} {
 		t.Run(name, func(t *testing.T) {
 			simulate(t, func(s *site) {

@@ -234,7 +234,7 @@ func TestGroupStates(t *testing.T) {
 			startFarm(s)
 			s.mute(3)
 		}, `@pool not_responding! node3=not_responding! node2=idle \| 0 busy, 2 free \| .* parley trace --dry-run node3`},
-		"workers of an earlier release": {func(s *site) {
+		"workers that report no activity": {func(s *site) {
 			startFarm(s)
 			s.alter(2, func(*status.Report) {})
 			s.alter(3, func(*status.Report) {})

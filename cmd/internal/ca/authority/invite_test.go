@@ -72,7 +72,7 @@ func TestFailedNodesOfAPatternAreNotCounted(t *testing.T) {
 
 func TestWithdrawalListsTheIssuersThatDoNotEnforceIt(t *testing.T) {
 	c, dir := newFakeCluster(t)
-	for _, name := range []string{"outdated", "silent"} {
+	for _, name := range []string{"confirming", "silent"} {
 		r := request(name)
 		r.Issuer = true
 		c.join(dir, r, name)
@@ -91,12 +91,11 @@ func TestWithdrawalListsTheIssuersThatDoNotEnforceIt(t *testing.T) {
 
 	c.nodes[1].Confirmed = false
 	err := withdraw()
-	if err == nil || !strings.Contains(err.Error(), `"parley ca issuer --dismiss outdated"`) || !strings.Contains(err.Error(), "reconnect: silent;") {
-		t.Errorf("got %v, want advice for both issuers", err)
+	if err == nil || !strings.Contains(err.Error(), "reconnect: silent;") {
+		t.Errorf("got %v, want the silent issuer listed", err)
 	}
-	c.online(dir, func(o *Editor) { must(o.SetIssuers(t.Context(), []string{"outdated"}, false)) })
-	c.nodes[1].Confirmed, c.nodes[1].Started = true, time.Now()
+	c.nodes[1].Confirmed = true
 	if err := withdraw(); err != nil {
-		t.Errorf("after the advice: %v", err)
+		t.Errorf("after both have confirmed: %v", err)
 	}
 }

@@ -13,7 +13,7 @@ func (ed *Editor) issuersRunningSince() (since time.Time, known bool) {
 	members, issuers := ed.members(), ed.draft.State().Issuers()
 	for _, name := range issuers {
 		i := slices.IndexFunc(members, func(r trust.Report) bool { return r.Name == name })
-		if i < 0 || !members[i].Confirmed || members[i].Started.IsZero() {
+		if i < 0 || !members[i].Confirmed {
 			return time.Time{}, false
 		}
 		if members[i].Started.After(since) {
