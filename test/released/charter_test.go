@@ -8,6 +8,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
@@ -17,7 +18,11 @@ func TestCharterReachesReleasedLeavesAndHomes(t *testing.T) {
 	needHistory(t)
 	t.Parallel()
 	released, current := latest.build(t), harness.Build(t)
-	for name, programs := range map[string][2]string{"released homes": {released, released}, "mixed homes": {current, released}, "current homes": {current, current}} {
+	homes := map[string][2]string{"mixed homes": {current, released}}
+	if testwait.Long() {
+		homes["released homes"], homes["current homes"] = [2]string{released, released}, [2]string{current, current}
+	}
+	for name, programs := range homes {
 		t.Run(name, func(t *testing.T) {
 			m := newMachine(t, "parley")
 			start := func(program, name string, args ...string) *agent {

@@ -19,8 +19,11 @@ func TestReleasedClients(t *testing.T) {
 	needHistory(t)
 	t.Parallel()
 	clients := filepath.Join(latest.source(t), "clients")
-	python := testwait.Size([]string{"test_messages"}, []string{"discover"})
-	javascript := testwait.Size("messages.test.js", "*.test.js")
+	python := []string{"-k", "bodies", "-k", "metadata", "-k", "outbox", "-k", "group_of_subscribers", "test_messages"}
+	javascript := []string{"--test-name-pattern=kind of body|metadata|outbox|stores|group of subscribers", "messages.test.js"}
+	if testwait.Long() {
+		python, javascript = []string{"discover"}, nil
+	}
 	t.Run("python", func(t *testing.T) {
 		m := clientMachine(t, "python3", filepath.Join(clients, "python", "tests"))
 		m.Env = append(m.Env, "PYTHONPATH="+filepath.Join(clients, "python", "src"), "PYTHONDONTWRITEBYTECODE=1")
@@ -34,7 +37,10 @@ func TestReleasedClients(t *testing.T) {
 		m := clientMachine(t, "node", filepath.Join(clients, "js", "test"))
 		check(t, os.CopyFS(filepath.Join(m.Dir, "node_modules", "parley-mesh"), os.DirFS(filepath.Join(clients, "js"))))
 		check(t, os.WriteFile(filepath.Join(m.Dir, "package.json"), []byte(`{"type": "module"}`), 0o600))
-		runSuite(t, m, "node", append([]string{"--test"}, globNames(t, m.Dir, javascript)...)...)
+		if javascript == nil {
+			javascript = globNames(t, m.Dir, "*.test.js")
+		}
+		runSuite(t, m, "node", append([]string{"--test"}, javascript...)...)
 	})
 }
 

@@ -27,7 +27,7 @@ func TestReleasedExamplesCompile(t *testing.T) {
 	needHistory(t)
 	t.Parallel()
 	code := readShownCode(t, latest.source(t))
-	compiled := compile(t, code.imports()...)
+	compiled := compile(t, code.imports(t)...)
 	loader := compiled.importer(code.positions)
 
 	var problems []string
@@ -61,14 +61,15 @@ func isIrrelevantImport(message string) bool {
 
 // shownCode is the Go code that a release showed to its users.
 type shownCode struct {
+	tree      fs.FS
 	positions *token.FileSet
 	shown     map[string]bool // by path in the source tree
 	packages  [][]*ast.File   // the packages of those files, which may also contain helpers that were not shown
 }
 
 func readShownCode(t *testing.T, source string) *shownCode {
-	code := &shownCode{positions: token.NewFileSet(), shown: make(map[string]bool)}
 	tree := os.DirFS(source)
+	code := &shownCode{tree: tree, positions: token.NewFileSet(), shown: make(map[string]bool)}
 	blocks := goBlocksOfManual(t, tree)
 	unfound := slices.Clone(blocks)
 	platform := build.Default
@@ -135,13 +136,20 @@ func goBlocksOfManual(t *testing.T, tree fs.FS) (blocks []string) {
 	return blocks
 }
 
-// imports returns the paths that the packages import, except for Parley's private ones.
-func (c *shownCode) imports() []string {
+// imports returns the paths that the packages import. It omits Parley's private packages, and the dependencies that only
+// a separate module has, because that module chooses their versions.
+func (c *shownCode) imports(t *testing.T) []string {
+	modules, err := fs.Glob(c.tree, "examples/*/go.mod")
+	check(t, err)
 	paths := make(map[string]bool)
 	for _, file := range slices.Concat(c.packages...) {
+		name := c.positions.Position(file.Pos()).Filename
+		isSeparate := slices.ContainsFunc(modules, func(gomod string) bool { return strings.HasPrefix(name, path.Dir(gomod)+"/") })
 		for _, spec := range file.Imports {
-			if path := strings.Trim(spec.Path.Value, `"`); !privatePath.MatchString(path) {
-				paths[path] = true
+			imported := strings.Trim(spec.Path.Value, `"`)
+			isThirdParty := strings.Contains(imported, ".") && !strings.HasPrefix(imported, module)
+			if !privatePath.MatchString(imported) && (!isSeparate || !isThirdParty) {
+				paths[imported] = true
 			}
 		}
 	}

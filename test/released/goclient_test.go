@@ -54,6 +54,7 @@ func TestReleasedGoClient(t *testing.T) {
 // The released Go client passes its own tests against the current agent.
 func TestReleasedGoClientPassesItsTests(t *testing.T) {
 	needHistory(t)
+	testwait.LongOnly(t)
 	t.Parallel()
 	source, program := latest.source(t), strconv.Quote(harness.Build(t))
 	overlay := writeOverlay(t, source, []edit{
@@ -283,6 +284,7 @@ func TestGoClientDeliversThroughReleasedAgents(t *testing.T) {
 // matches how often the handler ran. Jobs with an idempotency key never fail.
 func TestGoClientThroughRestartsOfReleasedAgents(t *testing.T) {
 	needHistory(t)
+	testwait.LongOnly(t)
 	t.Parallel()
 	m := harness.NewMachine(t)
 	m.Program = latest.build(t)

@@ -5,6 +5,7 @@ package released
 import (
 	"testing"
 
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
@@ -13,7 +14,11 @@ func TestReleasedAndCurrentLeavesInteroperate(t *testing.T) {
 	needHistory(t)
 	t.Parallel()
 	released, current := latest.build(t), harness.Build(t)
-	for name, program := range map[string]string{"released home": released, "current home": current} {
+	homes := map[string]string{"current home": current}
+	if testwait.Long() {
+		homes["released home"] = released
+	}
+	for name, program := range homes {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			m := newMachine(t, "shop")

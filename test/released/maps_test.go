@@ -61,6 +61,7 @@ func TestMapSyncsWithReleasedNode(t *testing.T) {
 
 func TestMapIsHandedOverToReleasedNode(t *testing.T) {
 	needHistory(t)
+	testwait.LongOnly(t)
 	t.Parallel()
 	seed := startEmbedded(t, "seed")
 	old, job := startReleasedFlagsExample(t, seed), startEmbedded(t, "job")

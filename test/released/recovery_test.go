@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"github.com/parley-mesh/parley/internal/testutil/freeport"
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
@@ -62,6 +63,7 @@ func copyPrivately(t *testing.T, to, from string) {
 // must pass it to the server, even though the server no longer knows the leaf.
 func TestReleasedLeafUpdatesARecoveredServer(t *testing.T) {
 	needHistory(t)
+	testwait.LongOnly(t)
 	t.Parallel()
 	for _, recovery := range []string{"restored", "rebuilt"} {
 		t.Run(recovery, func(t *testing.T) {

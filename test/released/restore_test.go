@@ -9,6 +9,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
@@ -16,6 +17,7 @@ import (
 // handled, and no ID is reused.
 func TestRestoreWithAReleasedReceiver(t *testing.T) {
 	needHistory(t)
+	testwait.LongOnly(t)
 	t.Parallel()
 	m, program, backup := harness.NewMachine(t), latest.build(t), t.TempDir()
 	leave := func(agents ...*harness.Agent) {

@@ -5,6 +5,7 @@ package released
 import (
 	"testing"
 
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
@@ -12,6 +13,7 @@ import (
 // including one that has not used the topic before.
 func TestTopicsInFleetWithReleasedNodes(t *testing.T) {
 	needHistory(t)
+	testwait.LongOnly(t)
 	t.Parallel()
 	released, current := latest.build(t), harness.Build(t)
 	for name, second := range map[string]string{"released leaf": current, "released leaf and home": released} {
