@@ -1,7 +1,8 @@
 // Command replicated measures a replicated outbox on three secured agents. It prints Markdown.
 //
-// It compares the job rate with a three-replica JetStream work queue, times the pause when the leader stops, and reads
-// the memory and disk usage of servers with a full outbox. The files are in TMPDIR. METHOD.md has the details.
+// It compares the job rate with a three-replica JetStream work queue, times the pauses when the leader stops and when a
+// follower returns from a partition, and reads the memory and disk usage of servers with a full outbox. The files are in
+// TMPDIR. METHOD.md has the details.
 package main
 
 import (
@@ -20,6 +21,7 @@ type options struct {
 	duration time.Duration
 	stored   int
 	size     int
+	baseline string
 }
 
 // part is one table.
@@ -35,6 +37,7 @@ var parts = []part{
 	{"rate-followers", func(r *rig.Rig, o options) { measureRates(r, o, onFollowers) }},
 	{"pause", func(r *rig.Rig, o options) { measurePauses(r, o, 100) }},
 	{"pause-backlog", func(r *rig.Rig, o options) { measurePauses(r, o, o.stored) }},
+	{"pause-load", measurePausesUnderLoad},
 	{"full", measureFullOutbox},
 }
 
@@ -45,6 +48,7 @@ func main() {
 	flag.DurationVar(&o.duration, "duration", 2*time.Second, "of one measurement of a rate")
 	flag.IntVar(&o.stored, "stored", 200_000, "the number of jobs in pause-backlog")
 	flag.IntVar(&o.size, "size", 4096, "bytes in each job and result of the full outbox")
+	flag.StringVar(&o.baseline, "baseline", "", "a second program, with which pause-load compares the first")
 	partNames := flag.String("parts", rig.Names(parts), "to measure")
 	program := flag.String("parley", "", "the program to measure (default: build it)")
 	flag.Parse()

@@ -28,10 +28,17 @@ type outbox struct {
 	cluster *rig.Cluster
 	agents  map[string]rig.Agent
 	clients map[string]*client.Client
+
+	network *rig.Network // nil if the agents use loopback
+	hosts   map[string]rig.Host
 }
 
-func startOutbox(r *rig.Rig) *outbox {
+func startOutbox(r *rig.Rig) *outbox { return startOutboxIn(r, nil) }
+
+// startOutboxIn gives each agent a separate host in network, unless that is nil.
+func startOutboxIn(r *rig.Rig, network *rig.Network) *outbox {
 	o := &outbox{cluster: r.NewCluster(rig.Secured), agents: make(map[string]rig.Agent), clients: make(map[string]*client.Client)}
+	o.network, o.hosts = network, make(map[string]rig.Host)
 	for _, name := range serverNames {
 		o.startAgent(name, "--data-dir", o.dataDir(name))
 	}
@@ -42,9 +49,14 @@ func startOutbox(r *rig.Rig) *outbox {
 func (o *outbox) dataDir(server string) string { return o.cluster.Path(server + ".data") }
 
 func (o *outbox) startAgent(name string, flags ...string) {
-	addr, _ := rig.FreeAddr() // a restarted agent keeps its address
-	flags = append(flags, "--outbox-at", strings.Join(serverNames, ","), "--print", "off")
-	o.agents[name] = o.cluster.StartAgent(rig.AgentConfig{Name: name, Bind: addr, Flags: flags})
+	config := rig.AgentConfig{Name: name, Flags: append(flags, "--outbox-at", strings.Join(serverNames, ","), "--print", "off")}
+	if o.network == nil {
+		config.Bind, _ = rig.FreeAddr() // a restarted agent keeps its address
+	} else {
+		host := o.network.AddHost()
+		o.hosts[name], config.Bind, config.Wrapper = host, host.Addr+":7946", host.Enter()
+	}
+	o.agents[name] = o.cluster.StartAgent(config)
 }
 
 // restart starts a server that has exited, and waits until all servers are current.
