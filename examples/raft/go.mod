@@ -3,7 +3,7 @@ module github.com/parley-mesh/parley/examples/raft
 go 1.27.0
 
 require (
-	github.com/hashicorp/raft v1.8.0
+	github.com/hashicorp/raft v1.6.0
 	github.com/hashicorp/raft-boltdb/v2 v2.3.0
 	github.com/parley-mesh/parley v0.0.0
 )

@@ -20,6 +20,8 @@ type status struct {
 	Empty  bool // the node has neither voted nor stored an entry
 }
 
+func isEmpty(voter *raft.Raft) bool { return voter.Stats()["term"] == "0" }
+
 // serveStatus sends this node's status to each connection, until the listener is closed.
 func serveStatus(listener net.Listener, self raft.Server, voter *raft.Raft) {
 	for {
@@ -27,7 +29,7 @@ func serveStatus(listener net.Listener, self raft.Server, voter *raft.Raft) {
 		if err != nil {
 			return
 		}
-		_ = json.NewEncoder(conn).Encode(status{Server: self, Empty: voter.CurrentTerm() == 0}) // the caller retries
+		_ = json.NewEncoder(conn).Encode(status{Server: self, Empty: isEmpty(voter)}) // the caller retries
 		conn.Close()
 	}
 }
@@ -49,7 +51,7 @@ func fetchStatus(ctx context.Context, node *parley.Node, name string) (st status
 func (s scheduler) manageVoters(ctx context.Context, node *parley.Node, voter *raft.Raft) {
 	for {
 		switch {
-		case voter.CurrentTerm() == 0 && node.Name() == slices.Min(s.voters):
+		case isEmpty(voter) && node.Name() == slices.Min(s.voters):
 			s.bootstrap(ctx, node, voter)
 		case voter.State() == raft.Leader:
 			for _, name := range s.voters {

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/client"
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
@@ -21,6 +22,7 @@ import (
 // the versions are mixed.
 func TestReplicatedOutboxUpgradeUnderLoad(t *testing.T) {
 	needHistory(t)
+	testwait.LongOnly(t)
 	t.Parallel()
 	released, current := latest.build(t), harness.Build(t)
 	c := newOutboxCluster(t, latest, "replicated", released, "s1", "s2", "s3")
@@ -43,6 +45,45 @@ func TestReplicatedOutboxUpgradeUnderLoad(t *testing.T) {
 	load.stopAndCheck(c)
 	c.runJobs(c.checkJobs())
 	c.checkNothingDiscarded()
+}
+
+// A mixed outbox elects a leader even if only one server can win: the leader stops while one follower has its latest
+// entries, and the other follower has been down. The quick form has the case in which a released server needs the
+// pre-vote of a current one.
+func TestMixedOutboxElectsALeader(t *testing.T) {
+	needHistory(t)
+	t.Parallel()
+	programs := map[rune]string{'R': latest.build(t), 'C': harness.Build(t)}
+	// The letters are the versions of the leader, the follower that is ahead, and the follower that is behind.
+	for _, versions := range testwait.Size([]string{"RRC"}, []string{"RRC", "RCR", "CRR", "CCR", "CRC", "RCC"}) {
+		for _, stop := range testwait.Size([]string{"kill"}, []string{"kill", "leave"}) {
+			t.Run(versions+" "+stop, func(t *testing.T) {
+				t.Parallel()
+				program := func(i int) string { return programs[rune(versions[i])] }
+				c := newOutboxCluster(t, latest, "replicated", program(0), "s1", "s2", "s3")
+				c.clearBirthTimes()
+				leader := c.start(program(0), c.servers...)
+				followers := missing(c.servers, []string{leader})
+				if program(1) != program(0) {
+					c.stop(followers[0])
+					c.start(program(1), followers[0])
+				}
+				load := startJobLoad(t, c.client)
+				c.stop(followers[1])
+				load.awaitProgress(c.web, "without "+followers[1])
+
+				if stop == "kill" {
+					c.agents[leader].Kill()
+				} else {
+					c.stop(leader)
+				}
+				c.launch(program(2), followers[1])
+				load.awaitProgress(c.web, "without "+leader)
+				load.stopAndCheck(c)
+				c.checkNothingDiscarded()
+			})
+		}
+	}
 }
 
 // forceSnapshots grows the log until every server has replaced its snapshot. It needs the workers of a jobLoad.

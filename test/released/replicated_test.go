@@ -156,7 +156,7 @@ func (c *outboxCluster) clearBirthTimes() {
 // that all servers are up to date.
 func (c *outboxCluster) start(program string, servers ...string) (leader string) {
 	for _, name := range servers {
-		c.agents[name] = releasedAgent(c.machine, program, name, "--data-dir", filepath.Join(c.dir, name), "--join", c.web.Addr)
+		c.launch(program, name)
 	}
 	if len(c.servers) == 1 {
 		return c.servers[0]
@@ -171,6 +171,10 @@ func (c *outboxCluster) start(program string, servers ...string) (leader string)
 	}
 	c.web.Until("all servers are up to date", harness.Paced(func() bool { return isRedundant(servers[0]) && isRedundant(leader) }))
 	return leader
+}
+
+func (c *outboxCluster) launch(program, server string) {
+	c.agents[server] = releasedAgent(c.machine, program, server, "--data-dir", filepath.Join(c.dir, server), "--join", c.web.Addr)
 }
 
 func (c *outboxCluster) stop(server string) {

@@ -96,6 +96,12 @@ func (s *Store) GetUint64(key []byte) (uint64, error) {
 	return binary.BigEndian.Uint64(value), err
 }
 
+// Term returns Raft's current term, as last stored. It never waits for the disk.
+func (s *Store) Term() uint64 {
+	term, _ := s.GetUint64([]byte("CurrentTerm")) // Raft's key; reading cannot fail
+	return term
+}
+
 // Set reports errors only through [Store.Healthy].
 func (s *Store) Set(key, value []byte) error {
 	s.updateMeta(func(meta *logMeta) {

@@ -21,8 +21,7 @@ type SnapshotInfo struct {
 }
 
 // The first chunk of a snapshot is snapshotMagic and a version byte. The version is in the body, because Raft does not
-// send the header to followers. Parley 0.5 does not write this chunk, and harmlessly reads it as the deletion of a
-// nonexistent 17-byte key.
+// send the header to followers. Snapshots that Parley 0.5 wrote lack this chunk.
 const (
 	snapshotMagic   = "\x02\x11snapshot format "
 	snapshotVersion = 1

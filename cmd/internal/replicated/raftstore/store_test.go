@@ -14,7 +14,6 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/parley-mesh/parley/internal/storage/fsutil"
-	"github.com/parley-mesh/parley/internal/storage/memkv"
 	"github.com/parley-mesh/parley/internal/testutil/fuzzing"
 	"github.com/parley-mesh/parley/internal/testutil/powerloss"
 )
@@ -320,9 +319,6 @@ func TestSnapshotVersions(t *testing.T) {
 		if string(got) != "data" {
 			t.Errorf("read %q from %q, want data", got, readable)
 		}
-	}
-	if m := memkv.New(); m.Apply([]byte(snapshotMagic+"\x01")) != nil || m.Size() != 0 {
-		t.Error("a version that applies every chunk cannot read the snapshot")
 	}
 
 	newer := body(snapshotMagic+"\x02", "data")

@@ -54,10 +54,11 @@ type leadership struct {
 	done  chan struct{}
 }
 
-// leaderTerm returns the term in which this server is the leader, or 0.
+// leaderTerm returns the term in which this server is the leader, or 0. Raft stores a term before it leads in that
+// term, and steps down before it stores a later one.
 func (v *voter) leaderTerm() uint64 {
-	term := v.raft.CurrentTerm()
-	if v.raft.State() != raft.Leader || v.raft.CurrentTerm() != term {
+	term := v.store.Term()
+	if v.raft.State() != raft.Leader || v.store.Term() != term {
 		return 0
 	}
 	return term
@@ -117,7 +118,7 @@ func (v *voter) stopLeading(grace time.Duration) {
 
 // handOver tries to make successor the leader. The voter must be closed afterwards, even if that fails.
 func (v *voter) handOver(successor raft.ServerID) {
-	v.stopLeading(v.cfg.Timeout)
+	v.stopLeading(v.cfg.Timeout) // an entry that is appended during the transfer can make the successor lose its election
 	v.raft.LeadershipTransferToServer(successor, raft.ServerAddress(successor))
 	ctx, cancel := context.WithTimeout(v.running, v.cfg.Timeout)
 	defer cancel()

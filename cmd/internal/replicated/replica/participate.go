@@ -74,8 +74,9 @@ func (s *Server) vote(store *raftstore.Store) (next func() error, err error) {
 		if v.hasCaughtUp(view) {
 			s.hasCaughtUp.Store(true)
 		}
-		v.adaptElectionTimeout(view.self)
-		if s.manageLeadership(v, view) {
+		v.elections.observe(view)
+		v.adaptElectionTimeout()
+		if s.manageLeadership(v, view) || v.elections.failed > maxFailedElections {
 			return nil, nil
 		}
 		select {

@@ -46,8 +46,7 @@ func Recover(dir string, confirm bool) (*Copy, error) {
 	if err != nil || !confirm {
 		return c, err
 	}
-	// Only version 0.5 reads the time.
-	return c, fsutil.WriteFileForOwner(d.path(replicaDir, recoverFile), 0o600, time.Now().AppendFormat(nil, time.RFC3339Nano))
+	return c, fsutil.WriteFileForOwner(d.path(replicaDir, recoverFile), 0o600, nil)
 }
 
 // readCopy loads the snapshot and applies every readable entry, as raft.RecoverCluster does. Applying uncommitted

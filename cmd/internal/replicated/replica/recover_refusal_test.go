@@ -227,21 +227,3 @@ func TestRecoveryYieldsToALaterCopy(t *testing.T) {
 		})
 	}
 }
-
-func TestRecoveryYieldsToAServerThatReportsNoPosition(t *testing.T) {
-	withJobs(t, func(_ *testing.T, l *lab) {
-		leader, followers := l.awaitHealthy()
-		old := l.servers[followers[0]].report()
-		l.kill("a", "b", "c")
-		l.startFakeServer(followers[0], report{Servers: old.Servers, Lineage: old.Lineage, Voter: old.Voter})
-		l.recover(leader)
-		l.start(leader)
-		l.wantProblem(leader, "cannot report how recent")
-
-		l.Stop(followers[0])
-		l.stop(leader)
-		l.recover(leader)
-		l.start(followers[0], leader)
-		l.wantAllJobs()
-	})
-}

@@ -57,6 +57,38 @@ func TestFollowerIsUsableRightAfterALongAbsence(t *testing.T) {
 	})
 }
 
+// A follower that is cut off keeps raising its term, so its return causes an election. That election must not take
+// longer because the absence was long.
+func TestReturnOfACutOffFollowerPausesBriefly(t *testing.T) {
+	withJobs(t, func(t *testing.T, l *lab) {
+		_, followers := l.awaitHealthy()
+		l.Cut(followers[0])
+		time.Sleep(time.Minute)
+		l.put(1)
+		l.Heal()
+		for range 100 {
+			l.must(l.tryPut(10*time.Second, nil))
+			time.Sleep(100 * time.Millisecond)
+		}
+		l.awaitHealthy()
+		l.wantAllJobs()
+	})
+}
+
+func TestVotesOfALoneServerDoNotFillItsDisk(t *testing.T) {
+	withJobs(t, func(t *testing.T, l *lab) {
+		l.kill("b", "c")
+		time.Sleep(maxFailedElections * 3 * l.servers["a"].cfg.Timeout)
+		before := l.servers["a"].report().Records
+		time.Sleep(time.Minute)
+		if added := l.servers["a"].report().Records - before; added != 0 {
+			t.Errorf("the server has added %d records to its log, want it to wait for a peer", added)
+		}
+		l.start("b")
+		l.wantAllJobs()
+	})
+}
+
 // Only two servers have the latest jobs. One of them loses the jobs while the other is down, and must not form a
 // majority with the third server.
 func TestServerThatLostJobsCannotVote(t *testing.T) {

@@ -25,7 +25,7 @@ func slowDiskProblem(syncTime, limit time.Duration) problem {
 // isBottleneck reports whether this server's disk is slow, and a majority of the voters have much faster disks. Without
 // such a majority, commits would still wait for a slow disk after a handover.
 //
-// A server that reports no sync time counts as fast. It runs an older version, which never hands the leadership back.
+// A server that has not measured its sync time yet counts as fast.
 func (v *view) isBottleneck(limit time.Duration) bool {
 	if v.self.SyncTime <= limit {
 		return false
@@ -59,7 +59,7 @@ func (l guardedLog) StoreLogs(entries []*raft.Log) error {
 func (t *transport) answerHeartbeat(rpc raft.RPC) {
 	reply := &raft.AppendEntriesResponse{RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax}}
 	if v := t.voter.Load(); v != nil {
-		reply.Term = v.raft.CurrentTerm()
+		reply.Term = v.store.Term()
 	}
 	rpc.Respond(reply, nil)
 }

@@ -70,10 +70,6 @@ func (t *transport) RequestVote(id raft.ServerID, to raft.ServerAddress, req *ra
 	return skipStaleConns(func() error { return t.NetworkTransport.RequestVote(id, to, req, resp) })
 }
 
-func (t *transport) RequestPreVote(id raft.ServerID, to raft.ServerAddress, req *raft.RequestPreVoteRequest, resp *raft.RequestPreVoteResponse) error {
-	return skipStaleConns(func() error { return t.NetworkTransport.RequestPreVote(id, to, req, resp) })
-}
-
 // skipStaleConns retries a failed call until the idle connections are used up. They are broken if the peer has
 // restarted, and each would otherwise cost an election round.
 func skipStaleConns(call func() error) error {

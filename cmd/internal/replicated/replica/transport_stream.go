@@ -1,8 +1,10 @@
 package replica
 
 import (
+	"bytes"
 	"context"
 	"errors"
+	"io"
 	"net"
 	"os"
 	"slices"
@@ -62,9 +64,23 @@ type stream struct {
 	isInRequest bool      // a request is partly read or not yet answered
 }
 
-// Read applies a timeout once an incoming request has started. Raft does not vote while it is receiving a snapshot, so
-// a stalled transfer would block elections.
+// Read answers pre-vote requests itself, and returns the bytes of all others.
 func (s *stream) Read(b []byte) (int, error) {
+	for {
+		startsRequest := s.deadline.IsZero() && !s.isInRequest
+		n, err := s.read(b)
+		if !startsRequest || n == 0 || b[0] != rpcPreVote {
+			return n, err
+		}
+		if err := grantPreVote(io.MultiReader(bytes.NewReader(b[1:n]), s), s); err != nil {
+			return 0, err
+		}
+	}
+}
+
+// read applies a timeout once an incoming request has started. Raft does not vote while it is receiving a snapshot, so
+// a stalled transfer would block elections.
+func (s *stream) read(b []byte) (int, error) {
 	if s.deadline.IsZero() {
 		var limit time.Time
 		if s.isInRequest {

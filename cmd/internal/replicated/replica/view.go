@@ -92,6 +92,17 @@ func votersOf(members []raft.Server) (ids []raft.ServerID) {
 	return ids
 }
 
+// reachesMajority reports whether a majority of the voters respond to polls, counting this server.
+func (v *view) reachesMajority() bool {
+	voters, reached := votersOf(v.self.Members), 0
+	for _, id := range voters {
+		if r := v.reports[nodeOf(id)]; r != nil && r.Voter == id {
+			reached++
+		}
+	}
+	return reached > len(voters)/2
+}
+
 // failureTolerance returns how many of the given voters can still fail. It is negative if they lack a majority.
 func (v *view) failureTolerance(voters []raft.ServerID, leader *report) int {
 	current := 0

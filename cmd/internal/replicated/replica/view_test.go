@@ -296,13 +296,4 @@ func TestRecoveryIsRefusedForTheBestReason(t *testing.T) {
 		when(refusal{Server: "b"}),
 		when(refusal{Server: "c", IsAhead: true}, "no leader"),
 	)
-	checkDecisions(t, decide(func(b, c *report) { b.Version, c.Position = 0, ahead(1) }),
-		when(refusal{Server: "c", IsAhead: true}, "no leader"),
-	)
-	checkDecisions(t, decide(func(b, _ *report) { b.Version = 0 }),
-		when(refusal{Server: "b", IsTooOld: true}, "no leader"),
-		when(refusal{Server: "b", IsTooOld: true}, "no leader", "b is recovered"),
-		when(refusal{}, "no leader", "b is empty"),
-		when(refusal{}, "no leader", "b has another outbox"),
-	)
 }

@@ -39,9 +39,9 @@ type voter struct {
 	tasks   sync.WaitGroup
 
 	leadership   *leadership // this and the next three fields belong to the goroutine of Server.run
-	stableTerm   uint64      // the last term that had a leader
-	lastAdequate time.Time   // see shouldYield
-	catchUpIndex uint64      // see hasCaughtUp
+	elections    electionCount
+	lastAdequate time.Time // see shouldYield
+	catchUpIndex uint64    // see hasCaughtUp
 	isServing    atomic.Bool
 	keepsLog     atomic.Bool // postpone compaction, which would make a lagging follower start over
 
@@ -64,7 +64,6 @@ func startVoter(cfg *Config, store *raftstore.Store, quiet *ratelog.Log) (*voter
 	// Disable Raft's compaction, which counts entries. maintainFiles compacts by size.
 	rc.SnapshotThreshold, rc.TrailingLogs = math.MaxUint64, math.MaxUint64
 	rc.ShutdownOnRemove = false
-	rc.NoLegacyTelemetry = true
 
 	transport, err := newTransport(v.running, store.Healthy(), cfg.Network, v.id, rc.Logger)
 	if err == nil {
@@ -80,7 +79,7 @@ func startVoter(cfg *Config, store *raftstore.Store, quiet *ratelog.Log) (*voter
 	}
 	transport.voter.Store(v)
 	v.measureBudget()
-	v.stableTerm = v.raft.CurrentTerm()
+	v.elections.term = store.Term()
 	v.tasks.Go(v.maintainFiles)
 	return v, nil
 }
@@ -102,15 +101,38 @@ func (v *voter) replicatesTo(id raft.ServerID, term uint64) bool {
 	return v.leaderTerm() == term && slices.ContainsFunc(v.members(), func(m raft.Server) bool { return m.ID == id })
 }
 
+// maxFailedElections is the number of elections after which a voter without a leader is restarted. Each election adds
+// votes to the log, and without new entries, only reopening the store compacts them.
+const maxFailedElections = 500
+
+// electionCount counts the elections since a server last had a leader. It does not subtract terms, because a server
+// that is cut off keeps raising its term, and passes that term to the others when it returns.
+type electionCount struct {
+	term     uint64 // the latest term seen
+	failed   int
+	winnable int // the latest of those, during which a majority was reachable
+}
+
+func (e *electionCount) observe(view *view) {
+	if view.self.Term > e.term {
+		e.failed++
+		e.winnable++
+	}
+	e.term = view.self.Term
+	if view.self.Leader != "" {
+		e.failed = 0
+	}
+	if view.self.Leader != "" || !view.reachesMajority() {
+		e.winnable = 0
+	}
+}
+
 // adaptElectionTimeout gives an election more time after each failed one. A vote takes six disk syncs, so with slow disks
 // a short timeout would never elect a leader.
-func (v *voter) adaptElectionTimeout(self *report) {
-	if self.Leader != "" || self.Term < v.stableTerm {
-		v.stableTerm = self.Term
-	}
+func (v *voter) adaptElectionTimeout() {
 	const maxFactor = 5
 	settings := v.raft.ReloadableConfig()
-	settings.ElectionTimeout = v.cfg.Timeout * time.Duration(min(max(self.Term-v.stableTerm, 1), maxFactor))
+	settings.ElectionTimeout = v.cfg.Timeout * time.Duration(min(max(v.elections.winnable, 1), maxFactor))
 	_ = v.raft.ReloadConfig(settings) // these values are valid
 }
 

@@ -110,11 +110,23 @@ func TestFilesShrinkEveryTenSecondsUnlessAFollowerNeedsTheLog(t *testing.T) {
 func TestElectionTimeoutGrowsWithEachFailedElection(t *testing.T) {
 	withVoter(t, 0, func(t *testing.T, v *voter) {
 		for _, c := range []struct {
-			term   uint64
-			leader raft.ServerID
-			want   time.Duration // in seconds
-		}{{10, "a/1", 1}, {11, "", 1}, {13, "", 3}, {20, "", 5}, {20, "a/1", 1}, {22, "", 2}, {0, "", 1}} {
-			v.adaptElectionTimeout(&report{Term: c.term, Leader: c.leader})
+			term     uint64
+			leader   raft.ServerID
+			isCutOff bool
+			want     time.Duration // in seconds
+		}{
+			{10, "a/1", false, 1}, {11, "", false, 1}, {12, "", false, 2}, {12, "", false, 2}, {13, "", false, 3},
+			{14, "", false, 4}, {15, "", false, 5}, {16, "", false, 5}, {16, "a/1", false, 1},
+			{17, "", true, 1}, {18, "", true, 1}, {19, "", false, 1}, {20, "", false, 2},
+			{20, "a/1", false, 1}, {90, "", false, 1}, // the term of a server that was cut off
+		} {
+			view := healthyView()
+			view.self.Term, view.self.Leader = c.term, c.leader
+			if c.isCutOff {
+				view.reports = map[string]*report{"a": view.self}
+			}
+			v.elections.observe(view)
+			v.adaptElectionTimeout()
 			if got := v.raft.ReloadableConfig().ElectionTimeout; got != c.want*time.Second {
 				t.Errorf("in term %d with the leader %q: got %v, want %v", c.term, c.leader, got, c.want*time.Second)
 			}
@@ -197,7 +209,7 @@ func TestAppliedEntriesAreNeverOverwritten(t *testing.T) {
 	}
 }
 
-func TestReportHasTheAgesOfTheSnapshotAndTheLastChange(t *testing.T) {
+func TestReportHasTheAgeOfTheLastChange(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := serverSeeing(healthyView())
 		s.local.store = storeWithSnapshot(t, t.TempDir(), "a")
@@ -213,12 +225,9 @@ func TestReportHasTheAgesOfTheSnapshotAndTheLastChange(t *testing.T) {
 			c.entry.Index = uint64(3 + i)
 			must(t, s.local.store.StoreLog(&c.entry))
 			time.Sleep(time.Second)
-			if r, wantAge := s.report(), time.Duration(i+1)*time.Second; r.Idle != c.wantIdle || r.SnapshotAge != wantAge {
-				t.Errorf("got %v since the change and %v since the snapshot, want %v and %v", r.Idle, r.SnapshotAge, c.wantIdle, wantAge)
+			if got := s.report().Idle; got != c.wantIdle {
+				t.Errorf("got %v since the change, want %v", got, c.wantIdle)
 			}
 		}
 	})
-	if got := snapshotAge(new(raftstore.Store)); got != 0 {
-		t.Errorf("without a snapshot, got the age %v, want 0", got)
-	}
 }

@@ -39,7 +39,7 @@ func attemptResults(isPut bool) []attemptResult {
 	return []attemptResult{
 		{name: "down", isTransient: true, err: errDown},
 		{name: "reply lost", mayHaveRun: true, isTransient: true, err: errReplyLost},
-		{name: "redirected", isTransient: true, reply: &reply{Redirect: &redirect{Reason: "no leader"}, Fault: fault(api.CodeUnavailable, "").Fault}},
+		{name: "redirected", isTransient: true, reply: &reply{Redirect: &redirect{Reason: "no leader"}}},
 		{name: "shutting down", mayHaveRun: !isPut, isTransient: true, reply: fault(api.CodeUnavailable, api.NotDelivered)},
 		{name: "stepped down", mayHaveRun: true, isTransient: true, reply: fault(api.CodeUnavailable, api.Unknown)},
 		{name: "executed", mayHaveRun: true, reply: &reply{}},

@@ -85,9 +85,5 @@ func mayBeStale(req *request, r *reply) bool {
 
 func (h *ReplicatedHost) redirect() reply {
 	leader, reason, remedy := h.replica.Redirect()
-	return reply{
-		Redirect: &redirect{Leader: leader, Reason: reason, Remedy: remedy},
-		// Older agents ignore Redirect, and need a fault to see that the call failed.
-		Fault: api.Explain(api.CodeUnavailable, "", "that node is not the leader of the replicated outbox", api.Advise("upgrade this agent"), nil),
-	}
+	return reply{Redirect: &redirect{Leader: leader, Reason: reason, Remedy: remedy}}
 }

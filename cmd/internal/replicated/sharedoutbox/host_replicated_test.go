@@ -72,8 +72,8 @@ func TestOnlyAConfirmedLeaderGivesAReplyThatCanBecomeStale(t *testing.T) {
 				if got := r.Redirect != nil; got != want {
 					t.Fatalf("%s at a %s: got a redirect %v, want %v", name, state, got, want)
 				}
-				if want && (r.Redirect.Leader != "b" || r.Fault == nil || len(f.puts)+f.changes > 0) {
-					t.Errorf("%s at a %s: got %+v and %d changes, want a redirect to b with a fault and no effect", name, state, r, len(f.puts)+f.changes)
+				if want && (r.Redirect.Leader != "b" || len(f.puts)+f.changes > 0) {
+					t.Errorf("%s at a %s: got %+v and %d changes, want a redirect to b and no effect", name, state, r, len(f.puts)+f.changes)
 				}
 			})
 		}
