@@ -142,8 +142,8 @@ func (n *Node) PublishedRevocations(ctx context.Context) ([]byte, error) {
 // or roll back to an earlier one.
 //
 // The result has an entry for every other member, except those that have left or whose certificate is invalid.
-// The value is nil if the member has the list. Otherwise, it is [ErrFailed], [ErrTakesNoList] or the error
-// from querying the member. A query times out after 5 s (15 s with WAN), or when ctx is done.
+// The value is nil if the member has the list. Otherwise, it is [ErrFailed] or the error from querying the member.
+// A query times out after 5 s (15 s with WAN), or when ctx is done.
 //
 // Nothing is sent if the error is [identity.ErrNotSigned] or [ErrClosed], if the node has no identity, or if a
 // newer list is already in effect. A list that revokes this node is sent, but members then stop responding to

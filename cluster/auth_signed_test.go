@@ -2,7 +2,6 @@ package cluster
 
 import (
 	"context"
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -142,8 +141,6 @@ func TestForgedRequestsDoNotStarveReplies(t *testing.T) {
 		join(t, evil, a)
 		converge(t, a, b, evil)
 		events := watch(t, a)
-		token := binary.BigEndian.AppendUint64(nil, 1)
-		alive := append(binary.BigEndian.AppendUint64(token, b.Instance()), recordOf(a)...)
 		query := codec.ServiceQuery{Token: 1, Owner: b.Instance(), From: "a", FromInstance: a.Instance(), Stream: true}
 		services, err := query.Append(nil)
 		if err != nil {
@@ -151,14 +148,12 @@ func TestForgedRequestsDoNotStarveReplies(t *testing.T) {
 		}
 		f := &forger{t, evil}
 		var msgs [][]byte
-		for kind, request := range map[byte][]byte{wire.MsgCheck: alive, wire.MsgQuery: services} {
-			for _, from := range []*Node{a, evil} {
-				msg, err := from.verifier.signRequest(kind, request)
-				if err != nil {
-					t.Fatal(err)
-				}
-				msgs = append(msgs, wire.UserMsg(kind, msg), wire.UserMsg(kind, request))
+		for _, from := range []*Node{a, evil} {
+			msg, err := from.verifier.signRequest(wire.MsgQuery, services)
+			if err != nil {
+				t.Fatal(err)
 			}
+			msgs = append(msgs, wire.UserMsg(wire.MsgQuery, msg), wire.UserMsg(wire.MsgQuery, services))
 		}
 		stop := f.flood(b, msgs...)
 		defer stop()

@@ -74,7 +74,7 @@ func (j *joiner) localState() []byte {
 	var left []*roster.Record
 	n.mu.RLock()
 	records := []*roster.Record{n.selfLocked()}
-	// Omit leaves, because their homes report them and earlier releases would reject their records.
+	// Omit leaves, because their homes report them.
 	for r := range n.table.Gossipers() {
 		if r.Status == roster.Left {
 			left = append(left, r)
@@ -135,7 +135,7 @@ func (j *joiner) mergeState(b []byte) {
 //
 // An ack's payload starts with a type byte and the 8-byte digest. The rest depends on the type.
 const (
-	ackChanging = 1 // followed by the node's record if it has a certificate; earlier releases support only this type
+	ackChanging = 1 // followed by the node's record if it has a certificate
 	ackSettled  = 2 // followed by the 8-byte digest of recent broadcasts; see agreement
 
 	digestSize  = 1 + 8
@@ -282,7 +282,6 @@ const settleExchanges = 3
 //   - An ack is missing, for example because UDP is blocked.
 //   - This node's or a peer's member list changed recently. The digests do not cover suspicions, refutations and
 //     goodbyes.
-//   - A peer runs an earlier release, whose acks have no digest of recent messages.
 type agreement struct {
 	node *Node
 

@@ -47,7 +47,7 @@ func (n *Node) AttachGossip(receive func(payload []byte), state func() []byte, m
 // queued. Relayed messages count toward the rate but are always accepted. If the queue is full, a relayed
 // message evicts the message that has been transmitted most often, and the eviction is counted.
 //
-// Errors: [*codec.LimitError] above [Node.MaxGossip], [*GossipBusyError], [ErrEmpty], [ErrClosed].
+// Errors: [*codec.LimitError] if the payload exceeds one packet, [*GossipBusyError], [ErrEmpty], [ErrClosed].
 //
 // Deprecated:
 // Internal to Parley. Use package broadcast, or [Node.Share] for state.

@@ -4,36 +4,27 @@ import (
 	"fmt"
 	"net/netip"
 	"testing"
-	"time"
-
-	"github.com/hashicorp/memberlist"
 
 	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/codec"
 )
 
 func TestBroadcastsAreDirectOnlyIfAllMembersCanReceiveThem(t *testing.T) {
-	const unknown, old, current = roster.BroadcastTransport(0), roster.GossipOnly, roster.DirectOrGossip
 	tests := map[string]struct {
-		members     int // live and current, in addition to other
+		members     int // live and gossiped, in addition to other
 		other       roster.Record
-		down        time.Duration
 		needsGossip bool
 		peers       int
 	}{
-		"current member":           {members: 1, other: roster.Record{Status: roster.Alive, Broadcasts: current}, peers: 2},
-		"old member":               {members: 1, other: roster.Record{Status: roster.Alive, Broadcasts: old}, needsGossip: true, peers: 1},
-		"unknown member":           {members: 1, other: roster.Record{Status: roster.Alive, Broadcasts: unknown}, needsGossip: true, peers: 1},
-		"old member may return":    {members: 1, other: roster.Record{Status: roster.Failed, Broadcasts: old}, needsGossip: true, peers: 1},
-		"old member failed before": {members: 1, other: roster.Record{Status: roster.Failed, Broadcasts: old}, down: oldMemberGrace, peers: 1},
-		"old member left":          {members: 1, other: roster.Record{Status: roster.Left, Broadcasts: old}, peers: 1},
-		"member presumed failed":   {members: 1, other: roster.Record{Status: roster.Failed, Broadcasts: unknown}, peers: 1},
-		"only a failed member":     {other: roster.Record{Status: roster.Failed, Broadcasts: current}, peers: 1},
-		"alone":                    {other: roster.Record{Status: roster.Left, Broadcasts: current}, needsGossip: true},
-		"old observer":             {members: 1, other: roster.Record{Status: roster.Alive, Broadcasts: old, Metadata: codec.Metadata{Observer: true}}, peers: 1},
-		"leaf":                     {other: roster.Record{Status: roster.Alive, Metadata: codec.Metadata{Leaf: true}}},
-		"at the size limit":        {members: largeCluster, other: roster.Record{Status: roster.Left}, peers: largeCluster},
-		"large cluster":            {members: largeCluster + 1, other: roster.Record{Status: roster.Left}, needsGossip: true, peers: largeCluster + 1},
+		"gossiped member":         {members: 1, other: roster.Record{Status: roster.Alive, Gossiped: true}, peers: 2},
+		"member not gossiped yet": {members: 1, other: roster.Record{Status: roster.Alive}, needsGossip: true, peers: 1},
+		"member presumed failed":  {members: 1, other: roster.Record{Status: roster.Failed}, peers: 1},
+		"only a failed member":    {other: roster.Record{Status: roster.Failed, Gossiped: true}, peers: 1},
+		"alone":                   {other: roster.Record{Status: roster.Left, Gossiped: true}, needsGossip: true},
+		"observer":                {members: 1, other: roster.Record{Status: roster.Alive, Metadata: codec.Metadata{Observer: true}}, peers: 1},
+		"leaf":                    {other: roster.Record{Status: roster.Alive, Metadata: codec.Metadata{Leaf: true}}},
+		"at the size limit":       {members: largeCluster, other: roster.Record{Status: roster.Left}, peers: largeCluster},
+		"large cluster":           {members: largeCluster + 1, other: roster.Record{Status: roster.Left}, needsGossip: true, peers: largeCluster + 1},
 	}
 	for name, test := range tests {
 		t.Run(name, func(t *testing.T) {
@@ -45,9 +36,8 @@ func TestBroadcastsAreDirectOnlyIfAllMembersCanReceiveThem(t *testing.T) {
 			}
 			n.mu.Lock()
 			for i := range test.members {
-				put(i, roster.Record{Status: roster.Alive, Broadcasts: current})
+				put(i, roster.Record{Status: roster.Alive, Gossiped: true})
 			}
-			test.other.Since = time.Now().Add(-test.down)
 			put(test.members, test.other)
 			n.view.countMembersLocked()
 			n.mu.Unlock()
@@ -56,22 +46,4 @@ func TestBroadcastsAreDirectOnlyIfAllMembersCanReceiveThem(t *testing.T) {
 			}
 		})
 	}
-}
-
-// transportOf relies on this behavior: older releases accept a higher maximum version, and NotifyJoin reports it.
-func TestMemberlistReportsTheDelegateVersionOfAPeer(t *testing.T) {
-	simulated(t, func(t *testing.T) {
-		current := start(t, "node1")
-		old := start(t, "node2", func(c *Config) {
-			c.hooks.memberlist = func(c *memberlist.Config) { c.DelegateProtocolMax = 0 }
-		})
-		_, err := old.Join(t.Context(), current.Addr())
-		must(t, err)
-		if got := current.current("node2").Broadcasts; got != roster.GossipOnly {
-			t.Errorf("the old node has the transport %v, want %v", got, roster.GossipOnly)
-		}
-		if got := old.current("node1").Broadcasts; got != roster.DirectOrGossip {
-			t.Errorf("the current node has the transport %v, want %v", got, roster.DirectOrGossip)
-		}
-	})
 }

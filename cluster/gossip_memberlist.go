@@ -68,14 +68,25 @@ func (d *delegate) NotifyUpdate(peer *memberlist.Node) {
 		return
 	}
 	r := new(*d.admitted) // copy, because other goroutines read the table's records without a lock
-	r.Broadcasts = transportOf(peer)
+	r.Gossiped = true
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.table.InMemberlist[r.Key] = r.Stamp
 	n.liveness.stopLocked(r)
 	n.applyLocked(r)
-	n.noteTransportLocked(r.Key, r.Broadcasts)
+	n.noteGossipedLocked(r.Key)
 	n.timing.tuneLocked()
+}
+
+// noteGossipedLocked sets Record.Gossiped, which is missing from a record that first arrived by another route. n.mu is
+// held.
+func (n *Node) noteGossipedLocked(key string) {
+	if r := n.table.Get(key); r != nil && !r.Gossiped {
+		updated := *r
+		updated.Gossiped = true
+		n.table.Put(&updated)
+		n.view.advance()
+	}
 }
 
 // NotifyLeave is called when memberlist considers an instance gone, whether it left or crashed. If the instance is

@@ -66,7 +66,7 @@ func TestGossip(t *testing.T) {
 				}
 				join(t, b, a)
 				converge(t, a, b)
-				largest := bytes.Repeat([]byte("x"), a.MaxGossip())
+				largest := bytes.Repeat([]byte("x"), a.gossip.limit())
 				for _, payload := range [][]byte{[]byte("small"), {0}, largest} {
 					if err := a.Gossip(payload, false); err != nil {
 						t.Fatal(err)
@@ -76,8 +76,8 @@ func TestGossip(t *testing.T) {
 					})
 				}
 				var limit *codec.LimitError
-				if err := a.Gossip(append(largest, 'x'), true); !errors.As(err, &limit) || limit.Size != limit.Limit+1 || limit.Limit != a.MaxGossip() {
-					t.Errorf("oversized payload: got %v, want a LimitError for MaxGossip", err)
+				if err := a.Gossip(append(largest, 'x'), true); !errors.As(err, &limit) || limit.Size != limit.Limit+1 || limit.Limit != a.gossip.limit() {
+					t.Errorf("oversized payload: got %v, want a LimitError for the packet size", err)
 				}
 				if err := a.Gossip(nil, false); !errors.Is(err, ErrEmpty) {
 					t.Errorf("empty payload: got %v, want ErrEmpty", err)

@@ -2,8 +2,6 @@ package cluster
 
 import (
 	"context"
-	"errors"
-	"fmt"
 	"net/netip"
 	"slices"
 
@@ -13,9 +11,8 @@ import (
 
 // This file contains the join step that decides whether the node becomes a member or a leaf.
 
-// joinAtMember joins at addr as a member or as a leaf. dialsBack is true if the peer is known to support dial-back
-// checks.
-func (j *joiner) joinAtMember(ctx context.Context, addr netip.AddrPort, dialsBack bool) error {
+// joinAtMember joins at addr as a member or as a leaf.
+func (j *joiner) joinAtMember(ctx context.Context, addr netip.AddrPort) error {
 	n := j.node
 	switch {
 	case n.isLeaf():
@@ -24,21 +21,16 @@ func (j *joiner) joinAtMember(ctx context.Context, addr netip.AddrPort, dialsBac
 		// This node's reachability is already known, or it is already in a cluster.
 		return j.exchangeAndAwaitLeaves(ctx, addr)
 	case addr.Addr() == n.reachability.localAddr().Addr():
-		return j.joinOnOwnHost(ctx, addr, dialsBack)
+		return j.joinOnOwnHost(ctx, addr)
 	case n.settings.Observer:
 		return j.joinAsObserver(ctx, addr)
 	}
-	return j.joinChecked(ctx, addr, dialsBack)
+	return j.joinChecked(ctx, addr)
 }
 
-func (j *joiner) joinChecked(ctx context.Context, seed netip.AddrPort, dialsBack bool) error {
+func (j *joiner) joinChecked(ctx context.Context, seed netip.AddrPort) error {
 	n := j.node
 	report, err := n.reachability.examine(ctx, seed)
-	// A seed that runs an earlier release closes the connection when asked for a dial-back, so join without the check.
-	// If dialsBack is set, the seed supports the check and is merely overloaded.
-	if errors.Is(err, ErrHungUp) && !dialsBack {
-		return j.joinUnchecked(ctx, seed)
-	}
 	mlnet.Restart(ctx) // restart the timeout, because on a high-latency link the checks may have used most of it
 	// A node cannot test its own reachability, so ignore a report from a seed with this node's name. The state exchange
 	// below shows whether that seed is this instance.
@@ -58,7 +50,7 @@ func (j *joiner) joinChecked(ctx context.Context, seed netip.AddrPort, dialsBack
 
 // joinOnOwnHost joins at a seed on the local host. No dial-back is needed, unless the seed address is the local end of
 // a tunnel.
-func (j *joiner) joinOnOwnHost(ctx context.Context, seed netip.AddrPort, dialsBack bool) error {
+func (j *joiner) joinOnOwnHost(ctx context.Context, seed netip.AddrPort) error {
 	n := j.node
 	isTunnel := func() bool {
 		v, err := n.reachability.askWhereSeen(ctx, seed)
@@ -68,7 +60,7 @@ func (j *joiner) joinOnOwnHost(ctx context.Context, seed netip.AddrPort, dialsBa
 	if mayBeLeaf && !n.settings.Observer {
 		// Check for a tunnel first, so that a remote cluster does not list this node at a loopback address.
 		if isTunnel() {
-			return j.joinChecked(ctx, seed, dialsBack)
+			return j.joinChecked(ctx, seed)
 		}
 		return j.exchangeAndAwaitLeaves(ctx, seed)
 	}
@@ -76,7 +68,7 @@ func (j *joiner) joinOnOwnHost(ctx context.Context, seed netip.AddrPort, dialsBa
 	if err != nil || j.isAnnounced(seed) || n.settings.Observer && !mayBeLeaf || !isTunnel() {
 		return err
 	}
-	return j.joinChecked(ctx, seed, dialsBack)
+	return j.joinChecked(ctx, seed)
 }
 
 func (j *joiner) isAnnounced(addr netip.AddrPort) bool {
@@ -94,25 +86,6 @@ func (j *joiner) exchangeAndAwaitLeaves(ctx context.Context, addr netip.AddrPort
 	j.catchUpAt(ctx, addr)
 	n.presence.awaitWatches(ctx)
 	return nil
-}
-
-// joinUnchecked joins at a seed that does not support dial-back, and then requests the check from a member that does,
-// if any.
-func (j *joiner) joinUnchecked(ctx context.Context, seed netip.AddrPort) error {
-	n := j.node
-	if n.reachability.advertisesLoopbackTo(seed) {
-		return fmt.Errorf("%w, which advertises %s, and does not accept it as a leaf; upgrade the seed, or bind this node to a reachable address of this host", ErrUnreachableFrom, n.Addr())
-	}
-	err := j.exchangeAndAwaitLeaves(ctx, seed)
-	if err == nil {
-		err = n.reachability.checkAtMember(ctx)
-	}
-	if !permanent(err) {
-		// Complete the check in the background, because it may have been interrupted. Once this node has peers, the
-		// attempts at other seeds skip the check, and their success cancels ctx.
-		n.reachability.finishFirstCheck()
-	}
-	return err
 }
 
 // joinAsObserver joins without a dial-back, because peers dial an observer only to answer its queries. In parallel with

@@ -41,12 +41,10 @@ func (j *joiner) joinTarget(ctx context.Context, t redial.Target) error {
 		return j.joinAt(ctx, t.Addr)
 	}
 	result, err := j.query(ctx, t.Addr, false)
-	switch {
-	case errors.Is(err, ErrHungUp):
-		// Join without the check, because the earliest releases close the connection on a query.
-	case err != nil:
+	if err != nil {
 		return err
-	case j.isForeign(t, result):
+	}
+	if j.isForeign(t, result) {
 		return &foreignError{name: result.member, addr: t.Addr}
 	}
 	mlnet.Restart(ctx)
@@ -59,7 +57,7 @@ func (j *joiner) isForeign(t redial.Target, result *queryResult) bool {
 	ownSeeds, alive := j.seedAddresses(), j.census().alive
 	j.node.mu.RLock()
 	defer j.node.mu.RUnlock()
-	view := result.view // empty if the peer runs an earlier release
+	view := result.view
 	isUnknown := func(m wire.ViewMember) bool { return !j.knowsLocked(m.Name) && !j.knowsAddressLocked(m.Addr) }
 	isKnownSeed := func(addr netip.AddrPort) bool {
 		isKnownMember := func(m wire.ViewMember) bool { return m.Addr == addr && j.knowsLocked(m.Name) }
@@ -199,7 +197,7 @@ func (j *joiner) oldestPeerLocked() (oldest *roster.Record) {
 
 type queryResult struct {
 	member   string
-	view     wire.View // empty if the member runs an earlier release
+	view     wire.View
 	departed []wire.Departed
 }
 
@@ -220,12 +218,8 @@ func (j *joiner) query(ctx context.Context, addr netip.AddrPort, wantDeparted bo
 	if err != nil {
 		return nil, fmt.Errorf("responded, but not as a Parley node: %w", err)
 	}
-	result := &queryResult{member: checked.Member}
 	view, err := readFrame(conn, wire.FrameView, wire.ParseView)
-	if mlnet.IsPeerClosed(err) && contextErr(ctx) == nil {
-		return result, nil
-	}
-	result.view = view
+	result := &queryResult{member: checked.Member, view: view}
 	for err == nil && len(result.departed) < min(int(view.Departed), 2*n.settings.MaxMembers) {
 		var d wire.Departed
 		d, err = readFrame(conn, wire.FrameDeparted, wire.ParseDeparted)

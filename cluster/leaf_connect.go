@@ -214,11 +214,10 @@ func (h *homes) latestFailureLocked() (err error) {
 // homeConn is a control connection to a home, from a leaf or from a member that watches the home. Node.mu guards all
 // fields except those in the first block.
 type homeConn struct {
-	name  string
-	addr  netip.AddrPort
-	conn  *control.Conn
-	level byte             // the home's protocol level; see wire.LevelCurrent
-	now   func() time.Time // returns the current time on the home's clock
+	name string
+	addr netip.AddrPort
+	conn *control.Conn
+	now  func() time.Time // returns the current time on the home's clock
 
 	reportsAlive map[string]bool // keys of the instances that the home reports as alive
 	// claimed holds the instances that this node told the home are alive (in FrameFollow). Each is removed when the

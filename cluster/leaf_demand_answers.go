@@ -104,7 +104,7 @@ func (d *demand) isAnsweredLocked(w *want) bool {
 	for _, hc := range n.presence.conns {
 		latest, selects := d.answers[hc]
 		switch {
-		case latest >= w.number, !selects && hc.listed: // a home of an older release sends all leaves instead of answering
+		case latest >= w.number, !selects && hc.listed: // a connection that this node opened as a member carries all leaves
 			answered = true
 		case hc.conn.IsLate():
 		case isLeaf && !w.firstAnswer.IsZero() && time.Since(w.firstAnswer) > stragglerTime+2*hc.conn.RoundTrip():
@@ -136,8 +136,7 @@ func (d *demand) settleLocked() (isWaiting bool) {
 	return len(d.unanswered) > 0
 }
 
-// noteListedLocked is called after a home has sent its full member list. For a home of an older release, the list
-// counts as the answer to every selector. Node.mu is held.
+// noteListedLocked is called after a home has sent its full member list. Node.mu is held.
 func (d *demand) noteListedLocked() {
 	d.settleLocked()
 	// Wake callers that are waiting for the member list rather than for a selector's answer.

@@ -48,9 +48,6 @@ func (h *homes) joinAtSeed(ctx context.Context, seed netip.AddrPort) error {
 	if err == errAlreadyHome {
 		return h.awaitList(ctx, nil)
 	}
-	if errors.Is(err, ErrHungUp) {
-		return errSeedKnowsNoLeaves
-	}
 	if err == nil {
 		err = h.awaitList(ctx, hc)
 	}
@@ -121,13 +118,6 @@ func (h *homes) endJoinAtSeed() {
 		return n.reachability.setLeafLocked(false)
 	})
 }
-
-var errSeedKnowsNoLeaves = &hungUpError{"closed this leaf's connection: it belongs to another cluster, is still starting, or runs an older release (in that case, upgrade all members)"}
-
-type hungUpError struct{ text string }
-
-func (e *hungUpError) Error() string { return e.text }
-func (e *hungUpError) Unwrap() error { return ErrHungUp }
 
 // awaitList waits until any home has sent its full member list. If hc is not nil, it extends ctx's deadline for as
 // long as a home is connected.

@@ -190,9 +190,6 @@ func (pr *presence) applyAgeLocked(hc *homeConn, entry wire.Entry, known *roster
 		dated.Forgotten = r.Forgotten || entry.Down == wire.DownForgotten
 	case known.Alive() && hc.listed, known != nil && known.Status == r.Status:
 		return // this node observed the change itself, so its own time is accurate
-	case r.Status == roster.Left:
-		// A home of an older release sends no age, but the signed goodbye has a timestamp.
-		dated.Since = time.Now().Add(-max(hc.now().Sub(time.UnixMilli(int64(r.Stamp))), 0))
 	default:
 		dated.Undated = true
 	}

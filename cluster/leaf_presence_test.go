@@ -23,23 +23,15 @@ func TestLeafFetchesARecordThatItHasForgotten(t *testing.T) {
 func TestEntryWithoutAgeDoesNotResetDepartureTime(t *testing.T) {
 	withGuardSite(t, func(t *testing.T, s *guardSite) {
 		crashed := s.b.record(s.b.key)
-		must(t, s.server.Leave(t.Context()))
-		left := time.Now()
 		s.b.Close()
 		time.Sleep(10 * time.Minute)
-		goodbye := s.home1.record(s.server.key)
 		s.a.mu.Lock()
 		s.a.table.Remove(crashed.Key)
-		s.a.table.Remove(goodbye.Key)
 		s.a.mu.Unlock()
 
 		s.deliverEntry("home1", s.a, wire.Entry{Key: crashed.Key, Record: crashed.Raw})
-		s.deliverEntry("home1", s.a, wire.Entry{Key: goodbye.Key, Record: goodbye.Raw})
 		if m, _ := s.a.Member("b"); m.Status != Failed || !m.Since.IsZero() {
 			t.Errorf("b is %s since %v, want failed since an unknown time", m.Status, m.Since)
-		}
-		if m, _ := s.a.Member("server"); m.Status != Left || m.Since.Sub(left).Abs() > 10*time.Second {
-			t.Errorf("server is %s since %v, want left since %v", m.Status, m.Since, left)
 		}
 	})
 }

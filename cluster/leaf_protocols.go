@@ -2,8 +2,8 @@ package cluster
 
 import "github.com/parley-mesh/parley/cluster/internal/roster"
 
-// controlProtocol is a feature that exchanges its own frames on control connections. It must send them only to peers
-// at wire.LevelFleet or higher, and must ignore the frames of other protocols.
+// controlProtocol is a feature that exchanges its own frames on control connections. It must ignore the frames of
+// other protocols.
 //
 // Node.mu is held during the methods whose names end in Locked, and not during the others. An error closes the
 // connection.

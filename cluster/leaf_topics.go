@@ -134,7 +134,6 @@ func (d *topicDirectory) ViewChangedLocked() { d.node.view.noteChange() }
 type topicHome struct{ *homeConn }
 
 func (h topicHome) Name() string             { return h.name }
-func (h topicHome) Level() byte              { return h.level }
 func (h topicHome) RoundTrip() time.Duration { return h.conn.RoundTrip() }
 func (h topicHome) Check()                   { h.conn.Check() }
 
@@ -145,15 +144,11 @@ func (h topicHome) Send(kind byte, body []byte) {
 }
 
 // Node.mu is held.
-func (h topicHome) HasListedLocked() bool { return h.listed }
-
-// Node.mu is held.
 func (h topicHome) VouchesForLocked(key string) bool { return h.reportsAlive[key] }
 
 type topicClient struct{ *client }
 
 func (c topicClient) Record() *roster.Record { return c.record }
-func (c topicClient) Level() byte            { return c.level }
 func (c topicClient) Wake()                  { c.conn.Wake() }
 
 // Node.mu is held.

@@ -228,25 +228,25 @@ func TestRepeatedAliveMessageReplacesTheRecordInsteadOfChangingIt(t *testing.T) 
 	simulated(t, func(t *testing.T) {
 		ns := startCluster(t, "a", "b")
 		a, b := ns[0], ns[1]
-		known := a.record(b.key)
-		before := known.Broadcasts
+		known := new(*a.record(b.key))
+		known.Gossiped = false
+		a.mu.Lock()
+		a.table.Put(known)
+		a.mu.Unlock()
 		alive := &memberlist.Node{
 			Name: b.key, Addr: known.Addr.Addr().AsSlice(), Port: known.Addr.Port(), Meta: known.Raw,
-			PMin: 1, PMax: 5, PCur: memberlistProtocol,
-		}
-		if transportOf(alive) == before {
-			alive.DMax = protocol.GossipDirectBroadcasts
+			PMin: 1, PMax: 5, PCur: memberlistProtocol, DMax: protocol.GossipDirectBroadcasts,
 		}
 		d := callbacks(a)
 		if err := d.NotifyAlive(alive); err != nil {
 			t.Fatal(err)
 		}
 		d.NotifyUpdate(alive)
-		if known.Broadcasts != before {
+		if known.Gossiped {
 			t.Error("a record that readers may hold has changed")
 		}
-		if got := a.record(b.key).Broadcasts; got != transportOf(alive) {
-			t.Errorf("got the transport %v, want %v", got, transportOf(alive))
+		if !a.record(b.key).Gossiped {
+			t.Error("the stored record is not marked as gossiped")
 		}
 	})
 }

@@ -1,11 +1,8 @@
 package cluster
 
 import (
-	"bytes"
-	"encoding/binary"
 	"log/slog"
 	"net/netip"
-	"slices"
 	"testing"
 	"time"
 
@@ -24,68 +21,13 @@ func FuzzSignedMessages(f *testing.F) {
 	join(f, other, n)
 	converge(f, n, other)
 	record := recordOf(other)
-	check := binary.BigEndian.AppendUint64(nil, 1)
-	check = append(binary.BigEndian.AppendUint64(check, n.Instance()), record...)
-	seal, err := other.identity.Seal(purposeAlive, check[:8], record)
-	if err != nil {
-		f.Fatal(err)
-	}
-	alive := binary.BigEndian.AppendUint16(check[:8:8], uint16(len(seal)))
-	request, err := other.verifier.signRequest(wire.MsgCheck, check)
-	if err != nil {
-		f.Fatal(err)
-	}
-	for kind, payload := range map[byte][]byte{
-		wire.MsgRecord: record, wire.MsgCheck: request, wire.MsgCheckReply: append(append(alive, seal...), record...), wire.MsgAnswer: append([]byte{0, 1}, record...),
-	} {
-		fuzzing.Add(f, wire.UserMsg(kind, payload))
-	}
+	fuzzing.Add(f, wire.UserMsg(wire.MsgRecord, record))
+	fuzzing.Add(f, wire.UserMsg(wire.MsgAnswer, []byte{0, 1}, record))
 	fuzzing.Add(f, wire.UserMsg(wire.MsgRecord, recordOf(newPKI(f).start(f, "c", quiet)))) // signed by another CA
 	f.Fuzz(func(t *testing.T, b []byte) {
 		fuzzing.Allocs(t, len(b), func() { n.handleMsg(b) })
 		if m := n.Members(); len(m) != 2 || m[1].Instance != other.Instance() || m[1].Status == Left {
 			t.Errorf("message %x changed the members to %+v", b, m)
-		}
-	})
-}
-
-// The test spells out the bytes, because the format must stay that of the first release.
-func TestLivenessCheckOfFirstReleaseIsAnswered(t *testing.T) {
-	simulated(t, func(t *testing.T) {
-		w, at := newPKI(t), netip.AddrPortFrom(loopback, 9)
-		n, old := w.start(t, "a"), w.security(t, "old", identity.Leaf{})
-		conn, err := process(t, at.String()).ListenPacket(at)
-		must(t, err)
-		token := []byte("12345678")
-		body := slices.Concat(token, binary.BigEndian.AppendUint64(nil, n.instance), signed(t, old, codec.Metadata{Instance: 1}, at))
-		check := func(number byte, signer *identity.Identity) {
-			head := []byte{1, 7, 0, 0, 0, 0, 0, 0, 0, number}
-			seal, err := signer.Seal("question", head[1:], body)
-			must(t, err)
-			n.handleMsg(slices.Concat(head, wire.Sized(seal), body))
-			time.Sleep(time.Second)
-		}
-		check(1, old.Identity)
-		check(1, old.Identity) // a replay
-		check(9, n.identity)   // a forgery
-		check(2, old.Identity)
-		time.AfterFunc(time.Second, func() { _ = conn.Close() })
-		replies := 0
-		for buf := make([]byte, 2000); ; replies++ {
-			size, _, err := conn.ReadFromUDPAddrPort(buf)
-			if err != nil {
-				break
-			}
-			packet, err := w.keys.all().Decrypt(buf[:size])
-			must(t, err)
-			_, reply, _ := bytes.Cut(packet, append([]byte{wire.KindUser, 1, 8}, token...))
-			seal, record := wire.CutSized(reply)
-			if peer, err := old.Identity.Open(seal, "alive", token, record); err != nil || peer.Name != "a" || !bytes.Equal(record, recordOf(n)) {
-				t.Errorf("got reply %x, %v; want a's record with a valid signature", packet, err)
-			}
-		}
-		if replies != 2 {
-			t.Errorf("%d replies, want 2", replies)
 		}
 	})
 }

@@ -27,9 +27,8 @@ type mapping struct {
 	scope scope      // network distance of the probers that can verify the mapping
 	sole  string     // the only prober that has confirmed the mapping; "" if it needs no second confirmation
 
-	// main puts the mapping first in the record, because earlier releases dial only the first address. An established
-	// member sets main only if its previous mapping had it, because those releases may already be dialing its local
-	// address.
+	// main puts the mapping first in the record, which makes it the member's Addr. An established member sets main only
+	// if its previous mapping had it, so that the address which its peers already dial does not change.
 	main bool
 }
 
@@ -135,7 +134,7 @@ func (re *reachability) updateOtherFamily() {
 }
 
 // A node behind NAT may be reachable at the public source address of its own connections. The code below decides
-// whether to announce that address. It uses ordinary dial-backs, which members of earlier releases also support.
+// whether to announce that address. It uses ordinary dial-backs.
 
 // repeatedProofs is how many more dial-backs must arrive at a mapped address after the first. This rules out a load
 // balancer, which would send some of them to other nodes.

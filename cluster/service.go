@@ -122,7 +122,7 @@ func (p *publisher) offerLocked(service, endpoint string) error {
 		return err
 	}
 	fits := p.metadata.Services[service] != "" || p.own.Get(service) == "" && p.fitsMetadataLocked(service, endpoint)
-	// Earlier releases reject a node whose metadata has an endpoint that is not an SP address.
+	// The metadata format allows only SP addresses.
 	if fits && (Endpoint{URL: endpoint}).IsSP() {
 		if err := p.setLocked(func(md *codec.Metadata) { md.Services[service] = endpoint }); !overLimit(err) {
 			return err

@@ -125,7 +125,7 @@ func (d *Dialer) callBack(request wire.ConnectRequest, meet *roster.Record) {
 	}
 	d.Counts.CallBacks.Add(1)
 	s, isCopied := conn.(*underlay.Spliced)
-	if isCopied && request.Flags&wire.FlagDetails != 0 {
+	if isCopied {
 		// The caller must know that its TCP acknowledgments come from an intermediate node.
 		d.writeThrough(conn, s.Via)
 	}

@@ -73,10 +73,7 @@ func (d *Dialer) dialAt(ctx context.Context, q Request, addr netip.AddrPort) (f 
 	isSigned := slices.Contains(r.Addrs(), addr)
 	if !isSigned || r.Leaf { // another node may answer at addr
 		f.Conn, err = d.ask(ctx, q, addr, !isSigned && q.use != forRelay && !d.relayOff.Load())
-		// Older releases return ErrDirect for the gossip port. Fall through to dial them without a preamble.
-		if err != underlay.ErrDirect || q.Port != Gossip {
-			return f, err
-		}
+		return f, err
 	}
 	conn, took, err := d.connect(ctx, q, addr, func(ctx context.Context) (net.Conn, error) {
 		if q.Port == Gossip && q.use != forPreamble && q.use != forHolePunch {

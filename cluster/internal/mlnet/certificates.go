@@ -31,7 +31,7 @@ func (t *Transport) FetchCertificates(ctx context.Context, addr netip.AddrPort, 
 	}
 	defer s.Close()
 	if !isCertificateStream(s.Conn) {
-		return errors.New("the peer's version does not support large certificates; upgrade it")
+		return errors.New("the peer does not serve certificates")
 	}
 	request := binary.BigEndian.AppendUint16(nil, uint16(len(wanted)))
 	for _, f := range wanted {

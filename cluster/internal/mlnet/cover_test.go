@@ -2,7 +2,6 @@ package mlnet
 
 import (
 	"context"
-	"crypto/tls"
 	"errors"
 	"io"
 	"log/slog"
@@ -57,41 +56,6 @@ func TestCoverAllowsOnlyAPreamble(t *testing.T) {
 		answerTo(wire.ControlOpening(""))
 		if err := <-rejected; !errors.Is(err, errAfterCover) {
 			t.Errorf("gossip after a cover handshake: got %v, want errAfterCover", err)
-		}
-	})
-}
-
-func TestEarlierReleaseGetsBarePreambles(t *testing.T) {
-	withObserver(t, func(t *testing.T, observer *Transport, home *simnet.Process) {
-		l, err := home.Listen(homeAt.String())
-		must(t, err)
-		seen := make(chan string, 8)
-		go func() {
-			for raw, err := l.Accept(); err == nil; raw, err = l.Accept() {
-				o, _ := readOpening(raw)
-				if o.preamble != nil {
-					seen <- "bare"
-					continue
-				}
-				config := observer.config()
-				config.NextProtos = []string{protocolCertificates, protocolCertified}
-				conn := tls.Server(&rewoundConn{Conn: raw, read: []byte{o.first}}, config)
-				if err := conn.Handshake(); err != nil {
-					t.Errorf("the home's handshake failed, which it would log: %v", err)
-				}
-				seen <- conn.ConnectionState().NegotiatedProtocol
-			}
-		}()
-		for range 3 {
-			conn, err := observer.DialForPreamble(t.Context(), homeAt, false)
-			must(t, err)
-			_, _ = conn.Write(wire.Preamble(wire.PreamblePort, []byte("body")))
-			time.Sleep(uncoveredTime / 2)
-		}
-		for i, want := range []string{protocolCertificates, "bare", "bare", protocolCertificates, "bare"} {
-			if got := <-seen; got != want {
-				t.Fatalf("connection %d is %s; want %s", i, got, want)
-			}
 		}
 	})
 }

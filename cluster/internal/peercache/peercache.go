@@ -20,7 +20,7 @@ import (
 )
 
 // File is the name of the contacts file. It has a line "cluster NAME", and a line "member NAME ADDRESS" for each
-// contact. Lines "also NAME ADDRESS" may follow a member's line, and are ignored by earlier releases.
+// contact. Lines "also NAME ADDRESS" may follow a member's line.
 const File = "members"
 
 const (

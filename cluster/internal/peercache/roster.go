@@ -16,9 +16,8 @@ import (
 	"github.com/parley-mesh/parley/internal/storage/fsutil"
 )
 
-// RosterFile is the name of the file that holds a member's whole member list as JSON. The list is not in [File],
-// because earlier releases limit that file's size. RosterFile is ignored if [File] is missing, so deleting [File] still
-// resets a node.
+// RosterFile is the name of the file that holds a member's whole member list as JSON. It is ignored if
+// [File] is missing, so deleting [File] resets a node.
 const RosterFile = "roster"
 
 const (

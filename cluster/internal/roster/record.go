@@ -10,7 +10,6 @@
 package roster
 
 import (
-	"cmp"
 	"crypto/sha256"
 	"encoding/binary"
 	"fmt"
@@ -62,19 +61,10 @@ type Record struct {
 	Forgotten      bool          // see cluster.Node.Forget
 	Presumed       bool          // the Status is Failed only because the instance was not found after a restart
 	HomeList       wire.HomeList // a leaf's newest list of homes; if this node is a leaf too, only Homes is set
-	Broadcasts     BroadcastTransport
+	Gossiped       bool          // memberlist has accepted an alive message of the instance, which includes its protocol versions
 
 	hosts *Hosts // allowed service hosts other than Addr; nil allows none
 }
-
-// BroadcastTransport is how an instance can receive best-effort broadcasts. The zero value means that memberlist has
-// not reported it.
-type BroadcastTransport uint8
-
-const (
-	GossipOnly BroadcastTransport = iota + 1
-	DirectOrGossip
-)
 
 // New returns the record of an instance that is alive or leaving. md is the parsed form of raw.
 func New(addr netip.AddrPort, raw []byte, md codec.Metadata, hosts *Hosts) *Record {
@@ -140,7 +130,7 @@ func (r Record) Inherit(previous *Record) *Record {
 		r.Since, r.Undated = previous.Since, previous.Undated
 	}
 	r.Forgotten = previous.Forgotten && r.Status != Alive
-	r.Broadcasts = cmp.Or(r.Broadcasts, previous.Broadcasts)
+	r.Gossiped = r.Gossiped || previous.Gossiped
 	if r.Leaf && previous.Leaf {
 		r.HomeList = previous.HomeList
 	}

@@ -20,8 +20,8 @@ var anyRecord = rapid.Custom(func(t *rapid.T) *Record {
 	number := rapid.Uint64Range(0, 2)
 	r.Since = time.Unix(int64(number.Draw(t, "since")), 0)
 	r.Revision, r.Fetched.Revision = number.Draw(t, "revision"), number.Draw(t, "fetched")
-	r.HomeList.Number, r.Broadcasts = number.Draw(t, "homeList"), BroadcastTransport(number.Draw(t, "broadcasts"))
-	for _, flag := range []*bool{&r.Leaf, &r.Observer, &r.Undated, &r.Forgotten, &r.Presumed} {
+	r.HomeList.Number = number.Draw(t, "homeList")
+	for _, flag := range []*bool{&r.Leaf, &r.Observer, &r.Undated, &r.Forgotten, &r.Presumed, &r.Gossiped} {
 		*flag = rapid.Bool().Draw(t, "flag")
 	}
 	if rapid.Bool().Draw(t, "isSigned") {
@@ -50,9 +50,7 @@ func TestNewRecordInheritsOnlyWhatIsStillTrue(t *testing.T) {
 			want.Since, want.Undated = previous.Since, previous.Undated
 		}
 		want.Forgotten = previous.Forgotten && !r.Alive()
-		if r.Broadcasts == 0 {
-			want.Broadcasts = previous.Broadcasts
-		}
+		want.Gossiped = r.Gossiped || previous.Gossiped
 		if r.Leaf && previous.Leaf {
 			want.HomeList = previous.HomeList
 		}

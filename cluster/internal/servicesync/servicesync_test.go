@@ -2,11 +2,9 @@ package servicesync
 
 import (
 	"fmt"
-	"slices"
 	"testing"
 
 	"github.com/parley-mesh/parley/cluster/internal/roster"
-	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/testutil/fuzzing"
 )
@@ -20,28 +18,6 @@ func TestChangeLog(t *testing.T) {
 		b, _ := own.Answer(codec.ServiceQuery{Token: 1, Owner: 1, Since: own.Revision - back})
 		if a, err := codec.ParseServiceAnswer(b); err != nil || len(a.Services) != want || (a.Base == 0) != (back > MaxChanges) {
 			t.Errorf("%d revisions behind: got %d services with base %d, %v; want %d services", back, len(a.Services), a.Base, err, want)
-		}
-	}
-}
-
-// A node of an older release sees a service as withdrawn once the service has moved to a URL of another protocol.
-func TestAnswerToAnEarlierRelease(t *testing.T) {
-	const earlier = 7
-	kept := codec.Service{Name: "kept", Endpoint: "tls+tcp://[2001:db8:1111:2222:3333:4444:5555:6666]:41234"}
-	web := codec.Service{Name: "web", Endpoint: "http://10.0.0.5"}
-	own, _ := Own{}.Change(kept, codec.Service{Name: web.Name, Endpoint: ":80"}, web)
-	for _, row := range []struct {
-		from, since uint64
-		total       int
-		want        []codec.Service
-	}{
-		{wire.NewInstance(), 0, 2, []codec.Service{kept, web}},
-		{earlier, 0, 1, []codec.Service{kept}},
-		{earlier, 2, 1, []codec.Service{{Name: web.Name}}},
-	} {
-		b, _ := own.Answer(codec.ServiceQuery{Token: 1, Owner: 1, Since: row.since, FromInstance: row.from})
-		if a, err := codec.ParseServiceAnswer(b); err != nil || a.Total != row.total || !slices.Equal(a.Services, row.want) {
-			t.Errorf("instance %x since %d: got %+v, %v; want total %d and %v", row.from, row.since, a, err, row.total, row.want)
 		}
 	}
 }

@@ -59,7 +59,7 @@ func (sh *Shared) respondWithinMemory(c *channel, ask wire.Ask) response {
 	// against the memory limit.
 	sh.responding.Lock()
 	defer sh.responding.Unlock()
-	tell := sh.respond(ask, c.terms != nil)
+	tell := sh.respond(ask)
 	if tell.size > MaxMerged {
 		c.sharer.log.Warn("a shared state is too large to send; make it smaller", "state", sh.name, "size", tell.size, "limit", MaxMerged)
 		return refusal(wire.TellTooLarge)
@@ -72,7 +72,7 @@ func (sh *Shared) respondWithinMemory(c *channel, ask wire.Ask) response {
 
 // respond returns the data that a requester lacks. It reads the state's status and digest before the data, so that the
 // data is never older than either.
-func (sh *Shared) respond(ask wire.Ask, takesSlices bool) response {
+func (sh *Shared) respond(ask wire.Ask) response {
 	tell := wire.Tell{Status: sh.statusFor(ask)}
 	m, ok := sh.measure()
 	if !ok || !sh.callers.Enter() {
@@ -82,7 +82,7 @@ func (sh *Shared) respond(ask wire.Ask, takesSlices bool) response {
 	tell.Digest = m.digest
 	switch {
 	case ask.Digest == m.digest:
-	case takesSlices && sh.traits.Slices != nil:
+	case sh.traits.Slices != nil:
 		total, next := sh.traits.Slices(ask.Summary, sliceSize)
 		if total > sliceSize {
 			return response{Tell: tell, size: total, nextSlice: next}

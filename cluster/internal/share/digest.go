@@ -10,8 +10,7 @@ import (
 )
 
 // Digests are sent at the rate of memberlist's probes, but in separate packets. Piggybacking them would not work:
-// earlier releases would treat such probes as corrupt, and leaves send no probes. In a large cluster, the few nodes
-// that share a state also rarely probe each other.
+// leaves send no probes, and in a large cluster, the few nodes that share a state rarely probe each other.
 
 const (
 	// maxArrived limits the queued digest packets. Further ones are dropped, as the network might do.
@@ -201,7 +200,7 @@ func (r report) addedTo(d wire.Digests) wire.Digests {
 }
 
 // reportsIn returns a packet's reports on this node's states. If a state has both a tally and a digest, it uses the
-// tally, because the digest is only for earlier releases.
+// tally.
 func (s *Sharer) reportsIn(d wire.Digests) map[*Shared]report {
 	reports := make(map[*Shared]report)
 	for _, digest := range d.States {
@@ -227,8 +226,8 @@ func (s *Sharer) compare(d wire.Digests) {
 			replies = append(replies, sh.compareTally(d.From, *theirs.tally))
 		case d.Purpose == wire.Regular && sh.usesTallies() && !sh.isAtRest(d.From.ID):
 			// The state has changed recently, so digests would differ anyway. Ask for a tally of sequence numbers
-			// instead. A peer that does not support tallies replies with its digest, which is then compared as usual.
-			questions = append(questions, report{digest: sh.digest(), tally: sh.tallyFor(d.From.ID)})
+			// instead.
+			questions = append(questions, report{tally: sh.tallyFor(d.From.ID)})
 		case sh.compareDigest(d.From, theirs.digest.Sum):
 			replies = append(replies, report{digest: sh.digest()})
 		}

@@ -177,7 +177,7 @@ func (sh *Shared) handleTell(ctx context.Context, c *channel, teller uint64, bod
 		return tell, err
 	}
 	if tell.Status == wire.TellNotShared && c.terms == nil {
-		// Return before checkKind, which would mistake the missing terms for different options.
+		// A peer that does not share the state has no terms to check.
 		return tell, errNotShared
 	}
 	if err := sh.checkKind(c); err != nil {
@@ -195,9 +195,7 @@ func (sh *Shared) handleTell(ctx context.Context, c *channel, teller uint64, bod
 	if err := c.pending.rejection; err != nil {
 		return tell, err
 	}
-	if c.terms != nil {
-		sh.ledger.adopt(c.terms.Counts)
-	}
+	sh.ledger.adopt(c.terms.Counts)
 	sh.noteIncluded(tell.Digest, c.pending.version)
 	sh.noteMet()
 	if m, ok := sh.measure(); ok && m.digest == tell.Digest {

@@ -9,18 +9,15 @@ import (
 )
 
 func (sh *Shared) checkKind(c *channel) error {
-	var err error
-	switch ours := sh.traits.Kind; {
-	case c.terms == nil && ours != "":
-		err = fmt.Errorf("%w: this node uses %s, which the peer's release does not support; use another name",
-			ErrOtherOptions, ours)
-	case c.terms != nil && c.terms.Kind != ours:
-		const none = "no options"
-		err = fmt.Errorf("%w: this node uses %s, and the peer uses %s; set the same options on both, or use another name",
-			ErrOtherOptions, cmp.Or(ours, none), cmp.Or(c.terms.Kind, none))
-	default:
+	if c.terms == nil {
+		return errors.New("the peer sent no terms")
+	}
+	if c.terms.Kind == sh.traits.Kind {
 		return nil
 	}
+	const none = "no options"
+	err := fmt.Errorf("%w: this node uses %s, and the peer uses %s; set the same options on both, or use another name",
+		ErrOtherOptions, cmp.Or(sh.traits.Kind, none), cmp.Or(c.terms.Kind, none))
 	sh.sharer.count(&sh.sharer.stats.Rejected, 1)
 	sh.sharer.log.Warn("a shared map is not synchronized with a peer's map of the same name", "state", sh.name, "peer", c.Peer, "err", err)
 	return err
@@ -31,8 +28,7 @@ type conflict struct {
 	at  time.Time
 }
 
-// conflictTime is how long this node avoids fetching from a peer whose state is of a different kind. Such a fetch is
-// expensive, because an earlier release responds with its whole state.
+// conflictTime is how long this node avoids fetching from a peer whose state is of a different kind.
 const conflictTime = time.Minute
 
 func (sh *Shared) noteConflict(peer Peer, err error) {

@@ -69,7 +69,7 @@ type candidate struct {
 type candidateStatus int
 
 const (
-	silent   candidateStatus = iota // has not responded: frozen, unreachable, or running an earlier release
+	silent   candidateStatus = iota // has not responded: frozen or unreachable
 	lacking                         // has responded, but lacks data
 	covering                        // is synced, and has all changes made by this node and by departed nodes
 	declined                        // is also leaving, or does not share the state

@@ -7,8 +7,7 @@ import (
 
 // Traits describe optional capabilities of the states that Parley itself implements. A user's state has none.
 type Traits struct {
-	// Kind describes an option on which all nodes must agree, as a phrase for error messages. Earlier releases
-	// support only the empty kind.
+	// Kind describes an option on which all nodes must agree, as a phrase for error messages.
 	Kind string
 
 	// Transient means that every part of the state disappears with its owner, so nothing is handed over.

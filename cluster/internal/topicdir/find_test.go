@@ -12,7 +12,6 @@ import (
 
 	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/cluster/internal/wire"
-	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/wiring"
 )
 
@@ -23,7 +22,7 @@ func sorted(names []string) []string { return slices.Sorted(slices.Values(names)
 // A search finishes as soon as all homes have returned its barrier. Otherwise it finishes at its deadline and reports
 // the missing homes.
 func TestMemberWaitsForEveryLiveHome(t *testing.T) {
-	states := []string{"responsive", "silent", "unconnected", "old and listed", "old and unlisted", "failed", "no home"}
+	states := []string{"responsive", "silent", "unconnected", "failed", "no home"}
 	checkProperty(t, 100, func(t *rapid.T, net *network) {
 		n := net.add("self", member)
 		n.store(newRecord("impostor", home))
@@ -33,18 +32,16 @@ func TestMemberWaitsForEveryLiveHome(t *testing.T) {
 			r := newRecord(fmt.Sprint("home", i), home)
 			switch state {
 			case "responsive":
-				responsive = append(responsive, net.dial(n, r, wire.LevelFleet))
+				responsive = append(responsive, net.dial(n, r))
 			case "silent":
-				net.dial(n, r, wire.LevelFleet).isListed = true
-			case "old and listed", "old and unlisted":
-				net.dial(n, r, wire.LevelBase).isListed = state == "old and listed"
+				net.dial(n, r)
 			case "failed":
 				r = r.With(roster.Failed)
 			case "no home":
 				r = newRecord(r.Name, member)
 			}
 			n.store(r)
-			if state == "silent" || state == "unconnected" || state == "old and unlisted" {
+			if state == "silent" || state == "unconnected" {
 				lacking = append(lacking, r.Name)
 			}
 		}
@@ -79,11 +76,6 @@ func TestMemberWaitsForEveryLiveHome(t *testing.T) {
 				t.Fatalf("search %d: got %+v, want Missing %v after %v", i, *s, lacking, want)
 			}
 		}
-		for _, l := range net.links {
-			if l.level == wire.LevelBase && len(l.up) > 0 {
-				t.Fatalf("an old home got %d frames, want none", len(l.up))
-			}
-		}
 	})
 }
 
@@ -96,7 +88,7 @@ func TestClientUsesMostCompleteAnswer(t *testing.T) {
 		n := net.add("self", kind)
 		for i, name := range names {
 			n.store(newRecord(name, home))
-			net.dial(n, newRecord(name, home), wire.LevelFleet).roundTrip = time.Duration(i) * 50 * time.Millisecond
+			net.dial(n, newRecord(name, home)).roundTrip = time.Duration(i) * 50 * time.Millisecond
 		}
 		s := n.find(wiring.TopicQuery{Patterns: []string{"orders"}, Timeout: searchTimeout})
 
@@ -142,10 +134,6 @@ func TestUnansweredSearchReportsMissingHomes(t *testing.T) {
 			n.store(n.record())
 		}, []string{wiring.UnknownHomes}},
 		"an observer of an unconnected home": {observer, func(_ *network, n *node) { n.store(newRecord("home", home)) }, []string{"home"}},
-		"an observer of an old home": {observer, func(net *network, n *node) {
-			n.store(newRecord("old", home))
-			net.dial(n, newRecord("old", home), wire.LevelBase)
-		}, nil},
 	}
 	for name, tt := range tests {
 		t.Run(name, func(t *testing.T) {
@@ -174,7 +162,7 @@ func TestCancelledSearchOfAMemberIsIncomplete(t *testing.T) {
 
 // The test checks which members delay a leaf's search, and for how long.
 func TestHomeWaitsForMembersThatCanDeclare(t *testing.T) {
-	states := []string{"declared", "undeclared", "failed", "too old to declare", "connected with an old level"}
+	states := []string{"declared", "undeclared", "failed"}
 	ages := rapid.SampledFrom([]time.Duration{0, declareTime / 2, declareTime})
 	checkProperty(t, 100, func(t *rapid.T, net *network) {
 		h, asker := net.add("home", home), net.add("leaf", leaf)
@@ -182,28 +170,23 @@ func TestHomeWaitsForMembersThatCanDeclare(t *testing.T) {
 		net.connect(asker, h)
 		time.Sleep(ages.Draw(t, "age of the home"))
 		var lacking []string
-		var hasOld bool
+		var hasOpaque bool
 		for i, state := range rapid.SliceOfN(rapid.SampledFrom(states), 1, 3).Draw(t, "members") {
 			r := newRecord(fmt.Sprint("member", i), member)
 			switch state {
 			case "declared":
-				net.accept(h, r, wire.LevelFleet).toHome(wire.FrameDeclare, wire.Declaration{Node: instanceOf(r), Version: 1}.Append(nil))
+				net.accept(h, r).toHome(wire.FrameDeclare, wire.Declaration{Node: instanceOf(r), Version: 1}.Append(nil))
 			case "undeclared":
 				lacking = append(lacking, r.Name)
 			case "failed":
 				r = r.With(roster.Failed)
-			case "too old to declare":
-				r, hasOld = recordOf(codec.Metadata{Name: r.Name, Instance: 1}), true
-			case "connected with an old level":
-				net.accept(h, r, wire.LevelBase)
-				hasOld = true
 			}
 			h.store(r)
 		}
 		age := ages.Draw(t, "age of the members")
 		time.Sleep(age)
 		if age >= declareTime && len(lacking) > 0 {
-			lacking, hasOld = nil, true
+			lacking, hasOpaque = nil, true
 		}
 
 		own := h.find(wiring.TopicQuery{Timeout: searchTimeout})
@@ -219,8 +202,8 @@ func TestHomeWaitsForMembersThatCanDeclare(t *testing.T) {
 		if !s.isDone() || s.result.IsCutOff || !slices.Equal(sorted(s.result.Missing), lacking) {
 			t.Fatalf("got %+v, want an answer with Missing %v", *s, lacking)
 		}
-		if view := asker.currentView(); view.HasOldMembers != hasOld || view.HasOldNodes != hasOld {
-			t.Fatalf("the leaf's view is %+v, want old members: %v", view, hasOld)
+		if view := asker.currentView(); view.HasOldMembers != hasOpaque || view.HasOldNodes != hasOpaque {
+			t.Fatalf("the leaf's view is %+v, want opaque members: %v", view, hasOpaque)
 		}
 	})
 }
@@ -244,7 +227,7 @@ func TestMemberDeclarationCompletesWaitingSearch(t *testing.T) {
 // Only publishers wait, and only for a leaf that had subscribed.
 func TestRestartedHomeWaitsForFormerSubscribers(t *testing.T) {
 	queries := []wiring.TopicQuery{{}, {Patterns: []string{"orders"}}, {Undeclared: true}}
-	events := []string{"nothing", "is listed", "declares", "connects with an old level", "fails", "stays away"}
+	events := []string{"nothing", "is listed", "declares", "fails", "stays away"}
 	checkProperty(t, 300, func(t *rapid.T, net *network) {
 		h := net.add("home", home)
 		kind := rapid.SampledFrom([]role{leaf, leaf, member}).Draw(t, "role")
@@ -264,10 +247,7 @@ func TestRestartedHomeWaitsForFormerSubscribers(t *testing.T) {
 			h.store(r)
 		case "declares":
 			h.store(r)
-			net.accept(h, r, wire.LevelFleet).toHome(wire.FrameDeclare, wire.Declaration{Node: saved.Node, Version: 1}.Append(nil))
-		case "connects with an old level":
-			h.store(r)
-			net.accept(h, r, wire.LevelBase)
+			net.accept(h, r).toHome(wire.FrameDeclare, wire.Declaration{Node: saved.Node, Version: 1}.Append(nil))
 		case "fails":
 			h.store(r.With(roster.Failed))
 		case "stays away":
@@ -286,7 +266,7 @@ func TestRestartedHomeWaitsForFormerSubscribers(t *testing.T) {
 func TestClientLimitsWhatAHomeCanMakeItStore(t *testing.T) {
 	simulate(t, func(t *testing.T, net *network) {
 		n := net.add("self", leaf)
-		l := net.dial(n, newRecord("home", home), wire.LevelFleet)
+		l := net.dial(n, newRecord("home", home))
 		n.find(wiring.TopicQuery{Timeout: searchTimeout})
 		number := parseAll(t, l.up, wire.FrameFind, wire.ParseFind)[0].Number
 		for _, kind := range []byte{wire.FrameSubscribers, wire.FrameFindResult} {
@@ -315,12 +295,12 @@ func TestClientLimitsWhatAHomeCanMakeItStore(t *testing.T) {
 }
 
 func TestSearchReturnsOnlyNodesThatCanBeContacted(t *testing.T) {
-	for _, level := range []byte{wire.LevelBase, wire.LevelFleet} {
+	for _, isOpaque := range []bool{true, false} {
 		for _, state := range []string{"alive", "failed", "forgotten", "unlisted", "unlisted but connected"} {
 			simulate(t, func(t *testing.T, net *network) {
 				h, r := net.add("home", home), newRecord("leaf", leaf)
-				l := net.accept(h, r, level)
-				l.toHome(wire.FrameDeclare, wire.Declaration{Node: instanceOf(r), Version: 1, Topics: []string{"orders"}}.Append(nil))
+				l := net.accept(h, r)
+				l.toHome(wire.FrameDeclare, wire.Declaration{Node: instanceOf(r), Version: 1, IsOpaque: isOpaque, Topics: []string{"orders"}}.Append(nil))
 				if state != "unlisted but connected" {
 					net.drop(l)
 				}
@@ -332,10 +312,10 @@ func TestSearchReturnsOnlyNodesThatCanBeContacted(t *testing.T) {
 					failed.Forgotten = state == "forgotten"
 					h.store(failed)
 				}
-				want := state == "alive" || level == wire.LevelFleet && (state == "failed" || state == "unlisted but connected")
+				want := state == "alive" || !isOpaque && (state == "failed" || state == "unlisted but connected")
 				got := h.Find(t.Context(), wiring.TopicQuery{Patterns: []string{"orders"}, Undeclared: true})
 				if isFound := len(got.Publishers) > 0; isFound != want {
-					t.Errorf("leaf of level %d that is %s: got found %v, want %v", level, state, isFound, want)
+					t.Errorf("leaf that is %s (opaque: %v): got found %v, want %v", state, isOpaque, isFound, want)
 				}
 			})
 		}

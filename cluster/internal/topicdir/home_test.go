@@ -20,7 +20,7 @@ func addLeaves(net *network, h *node, count int, topic string) {
 			n.store(r)
 		}
 		declaration := wire.Declaration{Node: instanceOf(r), Version: 1, Revision: 1, Patterns: map[string]uint64{topic: 1}, Topics: []string{topic}}
-		net.accept(h, r, wire.LevelFleet).toHome(wire.FrameDeclare, declaration.Append(nil))
+		net.accept(h, r).toHome(wire.FrameDeclare, declaration.Append(nil))
 		net.links = net.links[:len(net.links)-1] // nobody reads their frames
 	}
 }
@@ -74,7 +74,7 @@ func TestBarrierFollowsTheMemberListAndAllDeclarations(t *testing.T) {
 
 func TestHomeLimitsTheSearchesOfAClientThatDoesNotRead(t *testing.T) {
 	simulate(t, func(t *testing.T, net *network) {
-		l := net.accept(net.add("home", home), newRecord("leaf", leaf), wire.LevelFleet)
+		l := net.accept(net.add("home", home), newRecord("leaf", leaf))
 		for round := range 2 {
 			for number := range uint64(2 * maxClientSearches) {
 				l.toHome(wire.FrameFind, wire.Find{Number: number + 1}.Append(nil))
@@ -91,7 +91,7 @@ func TestHomeLimitsTheSearchesOfAClientThatDoesNotRead(t *testing.T) {
 func TestClientCanDeclareOnlyItself(t *testing.T) {
 	simulate(t, func(t *testing.T, net *network) {
 		h, r := net.add("home", home), newRecord("leaf", leaf)
-		replaced, l := net.accept(h, r, wire.LevelFleet), net.accept(h, r, wire.LevelFleet)
+		replaced, l := net.accept(h, r), net.accept(h, r)
 		forged := wire.Declaration{Node: wiring.TopicInstance{Name: "other", ID: 1}, Version: 1}
 		if err := h.ClientFrame(clientEnd{l}, wire.FrameDeclare, forged.Append(nil)); err == nil || h.stored(forged.Node) != nil {
 			t.Errorf("the declaration of another instance got %v, want it rejected", err)
@@ -111,15 +111,15 @@ func TestClientCanDeclareOnlyItself(t *testing.T) {
 	})
 }
 
-// A leaf that is too old to declare counts as a possible publisher and subscriber.
-func TestOldLeafIsKnownEverywhere(t *testing.T) {
+// A leaf that is too opaque to declare counts as a possible publisher and subscriber.
+func TestOpaqueLeafIsKnownEverywhere(t *testing.T) {
 	for _, isLinkedFirst := range []bool{true, false} {
 		simulate(t, func(t *testing.T, net *network) {
 			near, far, asker := net.add("near", home), net.add("far", home), net.add("asker", leaf)
 			net.introduce()
-			old := offeringTopics(newRecord("old", leaf))
-			near.store(old)
-			far.store(old)
+			opaque := offeringTopics(newRecord("opaque", leaf))
+			near.store(opaque)
+			far.store(opaque)
 			asker.DeclareTopics([]string{"orders"}, 0)
 			net.connect(near, far)
 			net.connect(asker, far)
@@ -127,77 +127,77 @@ func TestOldLeafIsKnownEverywhere(t *testing.T) {
 				net.connect(far, near)
 				net.drain()
 			}
-			oldLink := net.accept(near, old, wire.LevelBase)
+			acceptOpaque(net, near, opaque)
 			if !isLinkedFirst {
 				net.connect(far, near)
 			}
 			net.drain()
-			if _, isKnown := asker.knownSubscribers()[instanceOf(old)]; !isKnown || far.Covers(instanceOf(old)) || len(oldLink.down) > 0 {
-				t.Errorf("the publisher knows %v, want the old leaf, which must not be covered or get frames", asker.subscribers)
+			if _, isKnown := asker.knownSubscribers()[instanceOf(opaque)]; !isKnown || far.Covers(instanceOf(opaque)) {
+				t.Errorf("the publisher knows %v, want the opaque leaf, which must not be covered", asker.subscribers)
 			}
 			if view := asker.currentView(); view.HasOldNodes {
-				t.Errorf("the view before a search is %+v, want no old nodes yet", view)
+				t.Errorf("the view before a search is %+v, want no opaque nodes yet", view)
 			}
 			s := asker.find(wiring.TopicQuery{Undeclared: true, Timeout: searchTimeout})
 			net.drain()
-			if view := asker.currentView(); !s.isComplete() || !view.HasOldNodes || view.HasOldMembers || !slices.Equal(namesOf(s.result.Publishers), []string{"old"}) {
-				t.Errorf("got the view %+v and the result %+v, want the old leaf in both", view, s.result)
+			if view := asker.currentView(); !s.isComplete() || !view.HasOldNodes || view.HasOldMembers || !slices.Equal(namesOf(s.result.Publishers), []string{"opaque"}) {
+				t.Errorf("got the view %+v and the result %+v, want the opaque leaf in both", view, s.result)
 			}
 		})
 	}
 }
 
-func TestLeavesLearnOfOldMembersWithoutASearch(t *testing.T) {
+func TestLeavesLearnOfOpaqueMembersWithoutASearch(t *testing.T) {
 	simulate(t, func(t *testing.T, net *network) {
 		h, l := net.add("home", home), net.add("leaf", leaf)
 		net.introduce()
 		net.connect(l, h)
 		net.drain()
-		old := newRecord("old", member)
-		net.accept(h, old, wire.LevelBase)
-		for _, r := range []*roster.Record{old, old.With(roster.Failed), old, old.With(roster.Left)} {
+		opaque := newRecord("opaque", member)
+		acceptOpaque(net, h, opaque)
+		for _, r := range []*roster.Record{opaque, opaque.With(roster.Failed), opaque, opaque.With(roster.Left)} {
 			h.store(r)
 			net.drain()
 			if got := l.currentView().HasOldMembers; got != r.Alive() {
-				t.Errorf("old member is %s: got HasOldMembers %v, want %v", r.Status, got, r.Alive())
+				t.Errorf("opaque member is %s: got HasOldMembers %v, want %v", r.Status, got, r.Alive())
 			}
 		}
 	})
 }
 
-// An observer must not receive a subscriber that is absent from its member list.
-func TestOnlyNewObserversReceiveFailedSubscribers(t *testing.T) {
-	for level, want := range map[byte][]string{
-		wire.LevelFleet: {"alive", "connected", "home"},
-		wire.LevelDown:  {"alive", "connected", "failed", "home"},
-	} {
-		simulate(t, func(t *testing.T, net *network) {
-			h := net.add("home", home)
-			patterns := map[string]uint64{"orders": 1}
-			h.DeclarePatterns(1, patterns)
-			for _, name := range []string{"alive", "connected", "failed"} {
-				r := newRecord(name, leaf)
-				l := net.accept(h, r, wire.LevelFleet)
-				l.toHome(wire.FrameDeclare, wire.Declaration{Node: instanceOf(r), Version: 1, Revision: 1, Patterns: patterns}.Append(nil))
-				if name != "alive" {
-					r = r.With(roster.Failed)
-				}
-				h.store(r)
-				if name != "connected" {
-					net.drop(l)
-				}
+func TestObserversReceiveFailedSubscribers(t *testing.T) {
+	want := []string{"alive", "connected", "failed", "home"}
+	simulate(t, func(t *testing.T, net *network) {
+		h := net.add("home", home)
+		patterns := map[string]uint64{"orders": 1}
+		h.DeclarePatterns(1, patterns)
+		for _, name := range []string{"alive", "connected", "failed"} {
+			r := newRecord(name, leaf)
+			l := net.accept(h, r)
+			l.toHome(wire.FrameDeclare, wire.Declaration{Node: instanceOf(r), Version: 1, Revision: 1, Patterns: patterns}.Append(nil))
+			if name != "alive" {
+				r = r.With(roster.Failed)
 			}
-			r := newRecord("observer", observer)
-			l := net.accept(h, r, level)
-			l.toHome(wire.FrameDeclare, wire.Declaration{Node: instanceOf(r), Version: 1, Topics: []string{"orders"}}.Append(nil))
-			net.drain()
-			var got []string
-			for _, s := range slices.Concat(parseAll(t, l.down, wire.FrameSubscribers, wire.ParseSubscribers)...) {
-				got = append(got, s.Name)
+			h.store(r)
+			if name != "connected" {
+				net.drop(l)
 			}
-			if !slices.Equal(sorted(got), want) {
-				t.Errorf("an observer of level %d got %v, want %v", level, got, want)
-			}
-		})
-	}
+		}
+		r := newRecord("observer", observer)
+		l := net.accept(h, r)
+		l.toHome(wire.FrameDeclare, wire.Declaration{Node: instanceOf(r), Version: 1, Topics: []string{"orders"}}.Append(nil))
+		net.drain()
+		var got []string
+		for _, s := range slices.Concat(parseAll(t, l.down, wire.FrameSubscribers, wire.ParseSubscribers)...) {
+			got = append(got, s.Name)
+		}
+		if !slices.Equal(sorted(got), want) {
+			t.Errorf("the observer got %v, want %v", got, want)
+		}
+	})
+}
+
+// acceptOpaque links a home to a client that subscribes without using the directory.
+func acceptOpaque(net *network, home *node, client *roster.Record) {
+	net.accept(home, client).toHome(wire.FrameDeclare, wire.Declaration{Node: instanceOf(client), Version: 1, IsOpaque: true}.Append(nil))
 }

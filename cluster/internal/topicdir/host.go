@@ -52,7 +52,6 @@ type Host interface {
 // Home is a control connection that this node has dialed. Its values are used as map keys.
 type Home interface {
 	Name() string
-	Level() byte // see wire.LevelCurrent
 	RoundTrip() time.Duration
 
 	// Send queues a frame without blocking. If the queue is full, it closes the connection.
@@ -61,9 +60,6 @@ type Home interface {
 	// Check starts testing whether the home is still responsive.
 	Check()
 
-	// HasListedLocked reports whether the home has sent its whole member list.
-	HasListedLocked() bool
-
 	// VouchesForLocked reports whether the home serves the leaf with the given key.
 	VouchesForLocked(key string) bool
 }
@@ -71,7 +67,6 @@ type Home interface {
 // Client is a control connection that this node has accepted as a home. Its values are compared with ==.
 type Client interface {
 	Record() *roster.Record // the record at the time of connecting
-	Level() byte            // see wire.LevelCurrent
 
 	// Wake requests a call of [Directory.AppendForClient] when the connection can be written.
 	Wake()

@@ -71,8 +71,7 @@ const (
 	leafObserver role = "leaf observer"
 )
 
-// instanceID is an instance ID that marks a release that can declare.
-var instanceID = wire.NewInstance()
+const instanceID = 1
 
 func newRecord(name string, r role) *roster.Record {
 	return recordOf(codec.Metadata{
@@ -222,48 +221,44 @@ type frame struct {
 
 // A link is a control connection. Either node may be nil, if the test acts as that side.
 type link struct {
-	t                  rapid.TB
-	client, home       *node
-	clientRecord       *roster.Record
-	homeRecord         *roster.Record
-	level              byte
-	roundTrip          time.Duration
-	up, down           []frame // in flight to the home, and to the client
-	isWoken            atomic.Bool
-	isListed, isBehind bool
-	checks             int
+	t            rapid.TB
+	client, home *node
+	clientRecord *roster.Record
+	homeRecord   *roster.Record
+	roundTrip    time.Duration
+	up, down     []frame // in flight to the home, and to the client
+	isWoken      atomic.Bool
+	isBehind     bool
+	checks       int
 }
 
 type homeEnd struct{ *link }
 
 func (l homeEnd) Name() string                     { return l.homeRecord.Name }
-func (l homeEnd) Level() byte                      { return l.level }
 func (l homeEnd) RoundTrip() time.Duration         { return l.roundTrip }
 func (l homeEnd) Send(kind byte, body []byte)      { l.up = append(l.up, frame{kind, body}) }
 func (l homeEnd) Check()                           { l.checks++ }
-func (l homeEnd) HasListedLocked() bool            { return l.isListed }
 func (l homeEnd) VouchesForLocked(key string) bool { return l.home != nil && l.home.vouched[key] }
 
 type clientEnd struct{ *link }
 
 func (l clientEnd) Record() *roster.Record { return l.clientRecord }
-func (l clientEnd) Level() byte            { return l.level }
 func (l clientEnd) Wake()                  { l.isWoken.Store(true) }
 func (l clientEnd) IsCaughtUpLocked() bool { return !l.isBehind }
 
-// connect links two nodes of the current release.
+// connect links two nodes.
 func (net *network) connect(client, home *node) *link {
-	return net.open(&link{client: client, clientRecord: client.record(), home: home, homeRecord: home.record(), level: wire.LevelCurrent})
+	return net.open(&link{client: client, clientRecord: client.record(), home: home, homeRecord: home.record()})
 }
 
 // dial links a node to a home that the test simulates.
-func (net *network) dial(client *node, home *roster.Record, level byte) *link {
-	return net.open(&link{client: client, clientRecord: client.record(), homeRecord: home, level: level})
+func (net *network) dial(client *node, home *roster.Record) *link {
+	return net.open(&link{client: client, clientRecord: client.record(), homeRecord: home})
 }
 
 // accept links a home to a client that the test simulates.
-func (net *network) accept(home *node, client *roster.Record, level byte) *link {
-	return net.open(&link{clientRecord: client, home: home, homeRecord: home.record(), level: level})
+func (net *network) accept(home *node, client *roster.Record) *link {
+	return net.open(&link{clientRecord: client, home: home, homeRecord: home.record()})
 }
 
 func (net *network) open(l *link) *link {

@@ -34,7 +34,7 @@ func TestMemberKeepsTheLatestDeclarationOfEachListedLeaf(t *testing.T) {
 		n := net.add("self", member)
 		n.DeclareTopics([]string{"orders"}, 0)
 		n.store(newRecord("home", home))
-		l := net.dial(n, newRecord("home", home), wire.LevelFleet)
+		l := net.dial(n, newRecord("home", home))
 		peers := []*peer{{record: newRecord("plain", leaf)}, {record: offeringTopics(newRecord("offering", leaf))}}
 		for _, p := range peers {
 			p.record = p.record.WithHomeList(wire.HomeList{Homes: []string{"home"}})
@@ -92,9 +92,9 @@ func TestMemberKeepsTheLatestDeclarationOfEachListedLeaf(t *testing.T) {
 			if got, want := n.Covers(i), p.declaration != nil && !p.isOpaque; got != want {
 				t.Fatalf("Covers: got %v, want %v", got, want)
 			}
-			hasOld := peers[0].isOpaque && peers[0].record.Alive() || peers[1].isOpaque && peers[1].record.Alive()
-			if view := n.currentView(); view.HasOldNodes != hasOld || view.HasOldMembers {
-				t.Fatalf("got the view %+v, want old nodes: %v", view, hasOld)
+			hasOpaque := peers[0].isOpaque && peers[0].record.Alive() || peers[1].isOpaque && peers[1].record.Alive()
+			if view := n.currentView(); view.HasOldNodes != hasOpaque || view.HasOldMembers {
+				t.Fatalf("got the view %+v, want opaque nodes: %v", view, hasOpaque)
 			}
 		}
 	})
@@ -128,7 +128,7 @@ func TestHomeMayForwardDeclarationsOnlyOfItsLeavesAndObservers(t *testing.T) {
 				}
 				i := instanceOf(r)
 				if isConnected {
-					net.accept(n, r, wire.LevelFleet).toHome(wire.FrameDeclare, wire.Declaration{Node: i, Version: 1}.Append(nil))
+					net.accept(n, r).toHome(wire.FrameDeclare, wire.Declaration{Node: i, Version: 1}.Append(nil))
 				}
 				declaration := wire.Declaration{Node: i, Version: 2, IsOpaque: isOpaque}
 				if hasLease {
@@ -158,7 +158,7 @@ func TestHomeMayForwardDeclarationsOnlyOfItsLeavesAndObservers(t *testing.T) {
 func TestDeclarationsWithoutRecordsAreLimitedAndExpire(t *testing.T) {
 	simulate(t, func(t *testing.T, net *network) {
 		n := net.add("self", home)
-		l := net.dial(n, newRecord("other", home), wire.LevelFleet)
+		l := net.dial(n, newRecord("other", home))
 		listed, connected := newRecord("listed", observer), newRecord("connected", observer)
 		n.store(listed)
 		forward := func(i wiring.TopicInstance, version uint64) {
@@ -166,7 +166,7 @@ func TestDeclarationsWithoutRecordsAreLimitedAndExpire(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		net.accept(n, connected, wire.LevelFleet)
+		net.accept(n, connected)
 		forward(instanceOf(listed), 1)
 		forward(instanceOf(connected), 1)
 		for id := range uint64(maxStrays + 10) {
@@ -189,39 +189,11 @@ func TestDeclarationIsDroppedWithItsInstance(t *testing.T) {
 			simulate(t, func(t *testing.T, net *network) {
 				h, r := net.add("home", home), newRecord("client", kind)
 				h.store(r)
-				net.accept(h, r, wire.LevelFleet).toHome(wire.FrameDeclare, wire.Declaration{Node: instanceOf(r), Version: 1}.Append(nil))
+				net.accept(h, r).toHome(wire.FrameDeclare, wire.Declaration{Node: instanceOf(r), Version: 1}.Append(nil))
 				h.store(r.With(status))
 				want := status == roster.Alive || status == roster.Failed && kind != observer
 				if got := h.stored(instanceOf(r)) != nil; got != want {
 					t.Errorf("a %s that is %s has a declaration: got %v, want %v", kind, status, got, want)
-				}
-			})
-		}
-	}
-}
-
-// A leaf can declare only through a home of a new release. The test tries every combination of an old and a new home.
-func TestLeafOfOldHomesIsOpaque(t *testing.T) {
-	for _, homes := range [][]string{nil, {"new"}, {"old"}, {"old", "new"}} {
-		for _, state := range []string{"undeclared", "forwarded", "connected", "seen by a leaf", "member"} {
-			simulate(t, func(t *testing.T, net *network) {
-				n := net.add("self", map[bool]role{false: home, true: leaf}[state == "seen by a leaf"])
-				net.dial(n, newRecord("old", home), wire.LevelBase)
-				l := net.dial(n, newRecord("new", home), wire.LevelFleet)
-				r := newRecord("subject", map[bool]role{false: leaf, true: member}[state == "member"])
-				switch state {
-				case "forwarded":
-					n.store(r.WithHomeList(wire.HomeList{Homes: []string{"new"}}))
-					l.toClient(wire.FrameDeclare, wire.Declaration{Node: instanceOf(r), Version: 1}.Append(nil))
-				case "connected":
-					net.accept(n, r, wire.LevelFleet)
-				}
-				listed := *r
-				listed.HomeList.Homes = homes
-				n.store(&listed)
-				want := len(homes) > 0 && homes[0] == "old" && (state == "undeclared" || state == "forwarded" && len(homes) == 1)
-				if _, got := n.opaque[instanceOf(r)]; got != want {
-					t.Errorf("%s with the homes %v is opaque: got %v, want %v", state, homes, got, want)
 				}
 			})
 		}
@@ -247,7 +219,7 @@ func TestSubscriptionsOfLeavesSurviveARestart(t *testing.T) {
 					t.Errorf("got %q for a node that has not declared, want nil", saved)
 				}
 				declaration := wire.Declaration{Node: instanceOf(r), Version: 9, Revision: 3, Patterns: tt.patterns}
-				net.accept(before, r, wire.LevelFleet).toHome(wire.FrameDeclare, declaration.Append(nil))
+				net.accept(before, r).toHome(wire.FrameDeclare, declaration.Append(nil))
 				after.locked(func() { after.RestoreSubscriptionsLocked(before.SavedSubscriptions(r)) })
 				got := after.stored(declaration.Node)
 				if (got != nil) != tt.isRestored || got != nil && (got.Version != 0 || !maps.Equal(got.Patterns, patterns)) {

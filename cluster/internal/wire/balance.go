@@ -2,8 +2,7 @@ package wire
 
 import "time"
 
-// A home uses these frames to balance the load that leaves put on the members. They require LevelFleet, and a leaf may
-// ignore them.
+// A home uses these frames to balance the load that leaves put on the members. A leaf may ignore them.
 const (
 	// FrameRehome asks a leaf to connect to another member, and then to disconnect from the sender. The body is that
 	// member's short name.

@@ -42,14 +42,13 @@ type ConnectRequest struct {
 	Time  time.Time
 	Seal  []byte // signature over Signed
 
-	// Flags is not signed, because a home clears the flags that it does not grant. A home of an earlier release
-	// clears all of them.
+	// Flags is not signed, because a home clears the flags that it does not grant.
 	Flags byte
 }
 
 // These are the bits of ConnectRequest.Flags.
 const (
-	FlagDetails   = 1 << iota // the caller supports the answers Through, Meets, RelayFull and RelayOff
+	FlagDetails   = 1 << iota // always set, because a relay at commit 7218594 otherwise omits Through, RelayFull and RelayOff
 	FlagHolePunch             // see Introduction
 )
 

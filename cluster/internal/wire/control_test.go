@@ -41,8 +41,8 @@ func formats() map[string]format {
 			"01" + "00" + "01" + "0000000000000007" + "0161" + addrHex + "01" + addrHex + "00000002"},
 		"departed": {Departed{"a", DepartedLeft, time.Second, addr, []byte("r"), []byte("c")}, parser(ParseDeparted),
 			"0161" + "01" + "000003e8" + addrHex + "000172" + "000163"},
-		"hello":   {Hello{2 * time.Second, []byte("r"), LevelBase}, parser(ParseHello), "07d0" + "000172"},
-		"welcome": {Welcome{addr, at, "k", LevelBase}, parser(ParseWelcome), addrHex + atHex + "016b"},
+		"hello":   {Hello{2 * time.Second, []byte("r"), Level}, parser(ParseHello), "07d0" + "000172" + "02"},
+		"welcome": {Welcome{addr, at, "k", Level}, parser(ParseWelcome), addrHex + atHex + "016b" + "02"},
 		"refusal": {Refusal{RefusedTemporarily, "t", []netip.AddrPort{addr}}, parser(ParseRefusal), "01" + "000174" + "01" + addrHex},
 		"stay":    {HomeList{1, 2, []string{"a", "b"}, []byte("s")}, parser(ParseHomeList), "0000000000000001" + "00000002" + "0201610162" + "000173"},
 		"follow":  {&Follow{Sums: [Buckets]Sum{{1, 2}, 63: {3, 4}}, Failed: []uint64{5, 6}}, parser(ParseFollow), ""},
@@ -62,6 +62,9 @@ func TestFormatsOfFrames(t *testing.T) {
 		}
 		if got, err := f.parse(append(b, "\x00a later field"...)); err != nil || !reflect.DeepEqual(got, f.value) {
 			t.Errorf("%s: parsed %+v, %v; want %+v", name, got, err, f.value)
+		}
+		if name == "hello" || name == "welcome" {
+			b = b[:len(b)-1] // the level is optional
 		}
 		for n := 1; n < len(b); n++ {
 			if _, err := f.parse(b[:n]); err == nil {
@@ -95,7 +98,7 @@ func TestAgeOfAnEntryIsOptional(t *testing.T) {
 	}
 }
 
-// Older releases know only checks, so a query must parse as a check that requests nothing.
+// A query is sent in a FrameCheck, so it must parse as a check that requests nothing.
 func TestQueryIsAnEmptyCheck(t *testing.T) {
 	if check, err := ParseCheck(Query{"a", true}.Append(nil)); err != nil || check != (Check{}) {
 		t.Errorf("a query parsed as the check %+v, %v; want an empty check", check, err)
@@ -147,22 +150,19 @@ func TestErrorText(t *testing.T) {
 	}
 }
 
-func TestInstanceIDEncodesOnePortSupport(t *testing.T) {
+func TestInstanceIDEndsWithAChecksum(t *testing.T) {
 	seen := make(map[uint64]bool)
-	for i := range uint64(1000) {
+	for range 1000 {
 		instance := NewInstance()
-		if !HasOnePort(instance) || HasOnePort(instance^1) || instance == 0 {
-			t.Fatalf("got instance %016x, want it non-zero with a valid HasOnePort checksum", instance)
+		if instance != withCheck(instance>>checkBits) || instance == 0 {
+			t.Fatalf("got instance %016x, want it non-zero with a valid checksum", instance)
 		}
 		seen[instance%Buckets] = true
-		if HasOnePort(i + 1) {
-			t.Errorf("HasOnePort(%d) = true, want false for the small IDs that tests use", i+1)
-		}
 	}
 	if len(seen) < Buckets/2 {
 		t.Errorf("the instances fall into %d buckets, want at least %d", len(seen), Buckets/2)
 	}
-	if known := uint64(0x0000000001_3c6ef3); !HasOnePort(known) {
-		t.Errorf("the checksum has changed: %016x", withCheck(known>>checkBits))
+	if known := uint64(0x0000000001_3c6ef3); withCheck(1) != known {
+		t.Errorf("the checksum has changed: %016x", withCheck(1))
 	}
 }

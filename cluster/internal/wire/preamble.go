@@ -52,8 +52,6 @@ const (
 	NotShared = 2
 	NoRoute   = 3 // the relay cannot reach the instance
 	HomeBusy  = 4 // the relay refuses the request
-
-	// The following answers are sent only if the request has FlagDetails.
 	Through   = 5 // followed by the relay's short name (sized and encrypted; empty for a proxy), and then another answer
 	Meets     = 6 // see Introduction
 	RelayFull = 7 // the relay has reached its connection limit

@@ -26,7 +26,7 @@ func listOf(count int, incarnation uint32) []byte {
 	return encodeExchange(entries, nil)
 }
 
-// The lists come from a real memberlist, which also acts as a node of the first release.
+// The lists come from a real memberlist, which also acts as a peer that ignores the digests.
 func TestShortenedExchangeSendsOnlyDifferences(t *testing.T) {
 	c := memberlist.DefaultLANConfig()
 	c.Name, c.BindAddr, c.BindPort, c.LogOutput, c.EnableCompression = "self", "127.0.0.1", 0, io.Discard, false

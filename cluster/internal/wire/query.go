@@ -8,8 +8,7 @@ import (
 )
 
 // A Query asks a member about its cluster without joining it. It is sent in a FrameCheck, after the fields of an empty
-// Check. An earlier release therefore responds with FrameChecked and closes the connection. A release that supports
-// queries sends these frames after FrameChecked.
+// Check. The member responds with FrameChecked, followed by these frames.
 const (
 	FrameView     = 64 // a View
 	FrameDeparted = 65 // a Departed; sent View.Departed times

@@ -12,7 +12,6 @@ import (
 )
 
 var (
-	someChanges = Changes{State: "f", Origin: 1, Span: 2, List: AppendChange(AppendChange(nil, []byte("ab")), nil)}
 	someAsk     = Ask{State: "$r", From: 1, Others: 2, Digest: 3, Summary: []byte("s")}
 	someTell    = Tell{Status: TellSynced, Digest: 4, Lacking: []byte("l")}
 	someDigests = Digests{From: Instance{Name: "n", ID: 5}, Purpose: Reply, States: []Digest{{ID: 0x66, Sum: 7}}}
@@ -22,7 +21,6 @@ var (
 	someTerms   = Terms{Kind: "k", Counts: []Count{{Origin: 1, Number: 2, Age: 3 * time.Millisecond}}}
 )
 
-func (c Changes) bytes() []byte { return append(c.Head(), c.List...) }
 func (a Ask) bytes() []byte     { return append(a.Head(), a.Summary...) }
 func (t Tell) bytes() []byte    { return append(t.Head(), t.Lacking...) }
 func (d Digests) bytes() []byte { return d.Append(nil) }
@@ -43,7 +41,6 @@ func wantFormat[T interface{ bytes() []byte }](t *testing.T, value T, parse func
 }
 
 func TestFormatsOfSharedStates(t *testing.T) {
-	wantFormat(t, someChanges, ParseChanges, "0166"+"0000000000000001"+"0000000000000002"+"000000026162"+"00000000")
 	wantFormat(t, someAsk, ParseAsk, "022472"+"0000000000000001"+"00000002"+"0000000000000003"+"73")
 	wantFormat(t, someTell, ParseTell, "01"+"0000000000000004"+"6c")
 	wantFormat(t, someDigests, ParseDigests, "016e"+"0000000000000005"+"01"+"0000000000000066"+"0000000000000007")
@@ -51,9 +48,6 @@ func TestFormatsOfSharedStates(t *testing.T) {
 	wantFormat(t, someBatch, parseBatch, "0000000000000001"+"0000000000000002"+"03"+"04"+"026162"+"00")
 	wantFormat(t, somePart, ParsePart, "0166"+"01"+"70")
 	wantFormat(t, someTerms, ParseTerms, "016b"+"0000000000000001"+"0000000000000002"+"00000003")
-	if got := slices.Collect(someChanges.All()); len(got) != 2 || string(got[0]) != "ab" || len(got[1]) != 0 {
-		t.Errorf("got changes %q, want ab and an empty one", got)
-	}
 }
 
 // reparse checks that any value that parse accepts survives a round trip.
@@ -71,13 +65,12 @@ func reparse[T interface{ bytes() []byte }](t *testing.T, b []byte, parse func([
 
 func FuzzSharedStates(f *testing.F) {
 	for _, b := range [][]byte{
-		someChanges.bytes(), someAsk.bytes(), someTell.bytes(), someDigests.bytes(),
+		someAsk.bytes(), someTell.bytes(), someDigests.bytes(),
 		someTallies.bytes(), someBatch.bytes(), somePart.bytes(), someTerms.bytes(),
 	} {
 		fuzzing.Add(f, b)
 	}
 	f.Fuzz(func(t *testing.T, b []byte) {
-		reparse(t, b, ParseChanges)
 		reparse(t, b, ParseAsk)
 		reparse(t, b, ParseTell)
 		reparse(t, b, ParseDigests)

@@ -10,8 +10,8 @@ import (
 	"github.com/parley-mesh/parley/internal/wiring"
 )
 
-// These frame types belong to the topic directory, and require LevelFleet. In their payloads, a list is a 2-byte count
-// followed by that many items, and an instance is a short name followed by its 8-byte ID.
+// These frame types belong to the topic directory. In their payloads, a list is a 2-byte count followed by that
+// many items, and an instance is a short name followed by its 8-byte ID.
 //
 //	client                         home
 //	FrameDeclare, on each change   FrameTopicStatus, when a change affects the client
@@ -40,8 +40,7 @@ type Declaration struct {
 	Node    wiring.TopicInstance
 	Version uint64 // orders the declarations of one instance
 
-	// IsOpaque means that the instance cannot declare its topics, for example because it runs an older release. It
-	// must be assumed to match every topic.
+	// IsOpaque means that the instance subscribes without declaring its topics. It must be assumed to match every topic.
 	IsOpaque bool
 
 	Lease    time.Duration     // how long an observer may rely on a FindResult; 0 for other nodes
@@ -171,10 +170,10 @@ func ParseBarrier(b []byte) (Barrier, error) {
 
 // TopicStatus reports whether any live instances are opaque (see Declaration.IsOpaque). It is encoded as one byte for
 // each field. The status of a new connection is the zero value.
-type TopicStatus struct{ HasOldMembers, HasOldNodes bool }
+type TopicStatus struct{ HasOpaqueMembers, HasOpaqueNodes bool }
 
 func (s TopicStatus) Append(b []byte) []byte {
-	return appendBool(appendBool(b, s.HasOldMembers), s.HasOldNodes)
+	return appendBool(appendBool(b, s.HasOpaqueMembers), s.HasOpaqueNodes)
 }
 
 func ParseTopicStatus(b []byte) (TopicStatus, error) {

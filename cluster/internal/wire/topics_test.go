@@ -26,7 +26,7 @@ func topicFormats() map[string]format {
 		"found": {FindResult{1, true, time.Second, []wiring.TopicInstance{node}, []string{"b"}, []string{"c"}}, parser(ParseFindResult),
 			one + "01" + "03e8" + "0001" + nodeHex + "0001" + "0162" + "0001" + "0163"},
 		"barrier": {Barrier(2), parser(ParseBarrier), two},
-		"status":  {TopicStatus{HasOldNodes: true}, parser(ParseTopicStatus), "0001"},
+		"status":  {TopicStatus{HasOpaqueNodes: true}, parser(ParseTopicStatus), "0001"},
 	}
 }
 

@@ -104,9 +104,8 @@ func (g Grant) isOpenTo(key Key) bool {
 
 // isWithdrawn reports whether the invitation was withdrawn with [Editor.Withdraw].
 //
-// A withdrawal is recorded in Dismissed, because release 0.4 would drop a new field when it signs. That release ignores
-// Dismissed on a pattern. Closed cannot be used for a pattern, because release 0.4 would then reject all of the
-// pattern's nodes.
+// The signed format records a withdrawal in Dismissed. It does not use Closed for a pattern, because that would reject
+// the nodes that the pattern has already admitted.
 func (g Grant) isWithdrawn() bool { return g.Dismissed != 0 && (g.Closed || IsPattern(g.Name)) }
 
 func IsPattern(name string) bool { return strings.Contains(name, "*") }

@@ -13,7 +13,7 @@ import (
 var ErrDelta = errors.New("the change does not apply to this node's charter")
 
 // Delta is an edition without the entries that the receiver already has. It is not signed separately: the receiver
-// reconstructs the edition's exact bytes, and verifies the CA's signature on them. Release 0.4 ignores a Delta.
+// reconstructs the edition's exact bytes, and verifies the CA's signature on them.
 type Delta struct {
 	To        Digest `json:"to"`        // the State.Digest that results from applying the delta
 	Entries   []byte `json:"entries"`   // a Charter in JSON, with the new values of the changed entries

@@ -130,7 +130,7 @@ func TestWithdrawalBlocksOnlyNewNodes(t *testing.T) {
 		}
 	}
 	if g := s.Charter().Grants[pattern.Grant()]; g.Closed {
-		t.Error("the pattern is closed, so nodes of release 0.4 reject its nodes")
+		t.Error("the pattern is closed, which would reject the nodes that it has admitted")
 	}
 }
 

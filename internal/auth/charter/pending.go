@@ -118,8 +118,8 @@ func (g Grant) changesMissingFrom(other Grant, known bool) (kinds []ChangeKind) 
 	return kinds
 }
 
-// DropConflicts discards each unpublished, unused invitation whose name already belongs to a node, because nodes of
-// release 0.4 would evict that node. It returns the affected names. The Editor must have merged the cluster's
+// DropConflicts discards each unpublished, unused invitation whose name already belongs to a node, so that it
+// does not compete with that node for the name. It returns the affected names. The Editor must have merged the cluster's
 // replica, and must have no unsigned decisions.
 //
 // members lists the nodes that have a valid certificate, since the charter does not list nodes admitted by a pattern.

@@ -30,7 +30,7 @@ type Stored struct {
 	NodeCert     []byte         `json:"pass,omitempty"`  // the node's own certificate
 	Seeds        []string       `json:"seeds,omitempty"` // from the node's invitation
 	Introduction *SignedCharter `json:"introduction,omitempty"`
-	History      []byte         `json:"history,omitempty"` // for deltas; release 0.4 drops it
+	History      []byte         `json:"history,omitempty"` // for deltas; absent from the files of release 0.4
 }
 
 // Encode returns the contents of the file, which can also be parsed as a Bundle.

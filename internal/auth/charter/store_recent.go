@@ -11,8 +11,7 @@ import (
 
 // An issuer tries to save each use of a named invitation before the node receives its certificate. With a large
 // charter, FileTrust can be several megabytes, so new register entries go to a small file alongside it, as a Bundle of
-// certificates. The next write of FileTrust includes them. Release 0.4 ignores the small file and fetches those entries
-// from its peers.
+// certificates. The next write of FileTrust includes them.
 const (
 	recentSuffix = ".recent"
 

@@ -255,8 +255,8 @@ func (k *Manager) BeginJoin() (end func()) {
 // Greet exchanges charters with the node at addr before a join. It calls extend periodically while that node is still
 // responding.
 //
-// It returns a *DialError, *RenewalError, *Refusal or *identity.PeerError, ErrLegacyPeer, the cause of ctx, or an error
-// from the handshake or the exchange.
+// It returns a *DialError, *RenewalError, *Refusal or *identity.PeerError, the cause of ctx, or an error from the
+// handshake or the exchange.
 func (k *Manager) Greet(ctx context.Context, addr netip.AddrPort, extend func()) error {
 	q := &k.catchUps
 	a := q.ask(addr)

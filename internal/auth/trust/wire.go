@@ -27,8 +27,9 @@ import (
 // A caller that is rejected may also send the update (admit.go), and then greets again.
 const Protocol = "parley/greeting"
 
-// legacyProtocol is the ALPN protocol that releases without greetings select.
-const legacyProtocol = "parley/certified"
+// protocolCertified is the ALPN protocol that marks a caller with a certificate. The gossip port rejects a greeting
+// that does not also offer it.
+const protocolCertified = "parley/certified"
 
 // hello starts a greeting. It is sent before the peer is authenticated, so it contains no secrets.
 type hello struct {
@@ -56,7 +57,6 @@ type knowledge struct {
 	Lists    []byte          `json:"lists,omitempty"` // hash of the published revocation lists
 	LacksKey bool            `json:"lacks_key,omitempty"`
 
-	// Release 0.4 omits these fields, and gets whole editions.
 	Deltas bool         `json:"deltas,omitempty"` // the node accepts a charter.Delta
 	Former []charter.ID `json:"former,omitempty"` // digest prefixes of the node's most recent earlier charters
 }
@@ -92,12 +92,12 @@ type answer struct {
 	NodeCert []byte           `json:"pass,omitempty"`
 	Members  []netip.AddrPort `json:"members,omitempty"`
 	Gossip   GossipKey        `json:"gossip,omitzero"`  // the key that the answering node sends with
-	Leaves   *leafReport      `json:"leaves,omitempty"` // answers hello.Leaves; release 0.4 omits it
+	Leaves   *leafReport      `json:"leaves,omitempty"` // answers hello.Leaves
 
 	// Withheld means that the rest of the answer was omitted because of hello.Follower.
 	Withheld bool `json:"withheld,omitempty"`
 
-	// Uptime is sent only to members. Zero identifies release 0.4, which does not enforce the withdrawal of a pattern.
+	// Uptime is sent only to members.
 	Uptime time.Duration `json:"uptime,omitempty"`
 }
 

@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-// The dialer must see EOF, because earlier releases treat every TLS error as a rejected certificate and stop retrying.
+// The dialer must see EOF, because it could mistake a TLS error for a rejected certificate and stop retrying.
 func TestOverloadReportIsNotATLSError(t *testing.T) {
 	for _, reports := range []bool{true, false} {
 		dialer, listener := net.Pipe()

@@ -17,10 +17,10 @@ const (
 	drainLimit = 30 * time.Second
 )
 
-const UndrainedWarning = "stopping before other nodes' pushes are relayed; a running sender resends them, unless it or its receiver runs release 0.3 or older"
+const UndrainedWarning = "stopping before other nodes' pushes are relayed; a running sender resends them"
 
-// PushSplices tracks the push connections that a node relays for other nodes. Older senders never resend a push that
-// they have written, so these connections must be drained before the node stops. The zero value is ready for
+// PushSplices tracks the push connections that a node relays for other nodes. A sender that has exited cannot
+// resend its pushes, so these connections must be drained before the node stops. The zero value is ready for
 // concurrent use.
 type PushSplices struct {
 	mu       sync.Mutex

@@ -30,7 +30,7 @@ func connect(t *testing.T, p *simnet.Process) (dialed, accepted net.Conn) {
 	return dialed, accepted
 }
 
-// The sender behaves like a node of an older release: it closes when the other side does, and retransmits nothing.
+// The sender closes when the other side does, and retransmits nothing.
 func TestDrainForwardsWrittenBytes(t *testing.T) {
 	for grace, wantUnfinished := range map[time.Duration]int{time.Minute: 0, 3 * time.Second: 1} {
 		synctest.Test(t, func(t *testing.T) {

@@ -10,8 +10,7 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
-// A seed whose connection breaks during the dial-back looks like an older release, so the node joins first and checks
-// its reachability afterward. Another seed's answer must not cancel that check.
+// A broken connection during the dial-back must not let the node join without checking its reachability.
 func TestConnectionBreaksDuringTheFirstCheck(t *testing.T) {
 	// At these delays the first seeds have been contacted, but not the last one.
 	for delay := 110 * time.Millisecond; delay < 200*time.Millisecond; delay += 30 * time.Millisecond {

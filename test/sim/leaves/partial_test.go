@@ -51,7 +51,7 @@ func TestObserverReportsThatNoMemberListedTheNodesThatAreDown(t *testing.T) {
 			t.Errorf("with a hung member: got %v, want ErrPartialView", err)
 		}
 
-		must(t, hub.Mail.Reserve(protocol.TopicBroadcastDown, nil)) // as in an older version
+		must(t, hub.Mail.Reserve(protocol.TopicBroadcastDown, nil)) // the member no longer answers this query
 		must(t, complete())
 	})
 }

@@ -109,7 +109,7 @@ func TestLeafCatchesUpWithARotation(t *testing.T) {
 	}
 }
 
-// A node of an earlier release lists no leaves, so its rotation reaches only the members.
+// A rotation skips the leaves that the initiating node does not list.
 func TestLeafAdoptsAKeyRotatedOnlyAtMembers(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		s := w.site()

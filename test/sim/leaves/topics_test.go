@@ -393,8 +393,7 @@ func TestForgottenLeafIsNotWaitedFor(t *testing.T) {
 	})
 }
 
-// A user's wrapper around the node hides the topic directory from package pubsub, which then behaves like an older
-// release.
+// A user's wrapper around the node hides the topic directory from package pubsub.
 func TestSubscriberWithoutDirectoryMatchesEverything(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		w.members(3)

@@ -27,7 +27,7 @@ func TestThreeCloudsAndTwoLaptops(t *testing.T) {
 		w.wantTalk(w.Nodes...)
 		w.Within(5*time.Second, "the first node learns its address", func() bool { return hasSigned(first, public(1)) })
 		w.wantAddr(first, private(11).Addr())
-		w.wantAddr(second, public(2)) // older releases use only the advertised address
+		w.wantAddr(second, public(2))
 		first.Process.Kill()
 		w.wantTalk(second, third, a, b)
 		w.wantNeverLeaves(first, second, third)
