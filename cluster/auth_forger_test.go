@@ -68,7 +68,7 @@ func (f *forger) flood(to *Node, msgs ...[]byte) (stop func()) {
 func (f *forger) alive(to *Node, key string, addr netip.AddrPort, meta []byte, incarnation int) {
 	f.t.Helper()
 	f.send(to, wire.KindAlive, field{"Incarnation", incarnation}, field{"Node", key}, field{"Addr", addr.Addr().AsSlice()},
-		field{"Port", int(addr.Port())}, field{"Meta", meta}, field{"Vsn", []byte{1, 5, 2, 0, 0, 0}})
+		field{"Port", int(addr.Port())}, field{"Meta", meta}, field{"Vsn", []byte{1, 5, 2, 0, 1, 0}})
 }
 
 // gone forges a suspect or dead message. A dead message whose from equals key means that the instance left.

@@ -11,6 +11,7 @@ import (
 
 	"github.com/parley-mesh/parley/cluster/internal/mlnet"
 	"github.com/parley-mesh/parley/cluster/internal/roster"
+	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/net/middlebox"
 )
@@ -58,6 +59,10 @@ func (r listedRejection) isOutdated() bool {
 
 func (v *verifier) noteRejection(peer net.Addr, err error) {
 	n := v.node
+	if tooOld, ok := err.(*wire.TooOldError); ok {
+		n.refuseTooOld(tooOld)
+		return
+	}
 	handshake, inHandshake := err.(*mlnet.HandshakeError)
 	if inHandshake {
 		err = handshake.Err

@@ -595,7 +595,7 @@ func signed(t testing.TB, s *Security, md codec.Metadata, addr netip.AddrPort) [
 // announceSigned delivers a signed record to n through the memberlist callbacks.
 func announceSigned(t testing.TB, n *Node, s *Security, md codec.Metadata, addr netip.AddrPort) error {
 	t.Helper()
-	peer := &memberlist.Node{Name: roster.Key(s.Identity.Name(), md.Instance), Addr: addr.Addr().AsSlice(), Port: addr.Port(), PMin: 1, PMax: 5, PCur: 2}
+	peer := &memberlist.Node{Name: roster.Key(s.Identity.Name(), md.Instance), Addr: addr.Addr().AsSlice(), Port: addr.Port(), PMin: 1, PMax: 5, PCur: 2, DMax: 1}
 	peer.Meta = signed(t, s, md, addr)
 	return deliverAlive(n, peer)
 }

@@ -40,7 +40,7 @@ func forgedAlive(t testing.TB, n *Node, name string) []byte {
 	text("Meta")
 	raw(meta)
 	text("Vsn")
-	raw([]byte{1, 5, 2, 0, 0, 0})
+	raw([]byte{1, 5, 2, 0, 1, 0})
 	return labeled(n, b)
 }
 

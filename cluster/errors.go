@@ -48,8 +48,8 @@ var (
 	// ErrHungUp means that a seed accepted the connection and closed it without a reply.
 	ErrHungUp = errors.New("closed the connection: it belongs to another cluster, is not a Parley node, is still starting, or is overloaded")
 
-	// ErrRefused means that a seed responded, but this node does not list it as alive. For example, the seed's
-	// metadata has a different version, the seed is leaving, or MaxMembers has been reached.
+	// ErrRefused means that a seed responded, but this node does not list it as alive. For example, the seed runs
+	// a version that is too old, the seed is leaving, or MaxMembers has been reached.
 	ErrRefused = errors.New("responded, but is leaving or was rejected as a member (see this node's log)")
 
 	// ErrSelf means that a seed is this node itself.
@@ -100,7 +100,7 @@ type AddressError struct {
 func (e *AddressError) Error() string { return fmt.Sprintf("address %q %s", e.Addr, e.Reason) }
 
 // SeedError reports why joining through one seed failed. Err is typically [ErrKeyMismatch], [ErrHungUp], [ErrRefused],
-// [ErrSelf], [ErrUnreachableFrom], [ErrNeedsUpgrade], a [*CertificateError], or a DNS or network error.
+// [ErrSelf], [ErrUnreachableFrom], a [*CertificateError], or a DNS or network error.
 type SeedError struct {
 	Seed string // as given
 	Err  error

@@ -52,6 +52,9 @@ func (j *joiner) pushPull(ctx context.Context, addr netip.AddrPort) error {
 	if cause := contextErrAfter(ctx, ticket.DialErr); cause != nil {
 		return cause
 	}
+	if tooOld, ok := errors.AsType[*wire.TooOldError](ticket.ReadErr()); ok {
+		return tooOldSeedError{tooOld}
+	}
 	err = explainExchange(n.identity, explainHandshake(n.identity, ticket.DialErr), err)
 	if rejected, ok := errors.AsType[*CertificateError](err); ok && ticket.DialErr == nil && certificate != nil {
 		n.verifier.noteRefusal(addr, certificate, rejected) // the dial succeeded, so the peer rejected this node, not the reverse

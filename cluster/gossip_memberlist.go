@@ -7,6 +7,7 @@ import (
 	"github.com/hashicorp/memberlist"
 
 	"github.com/parley-mesh/parley/cluster/internal/roster"
+	"github.com/parley-mesh/parley/cluster/internal/wire"
 )
 
 // delegate implements all of memberlist's callbacks. It passes alive messages to member_table.go, which emits the
@@ -38,6 +39,11 @@ func (d *delegate) NotifyAlive(peer *memberlist.Node) (err error) {
 		return nil // memberlist itself refutes wrong claims about this node
 	}
 	d.admitted, err = n.verifier.parseAlive(peer)
+	if err == nil && wire.IsTooOld(peer.DMax) {
+		tooOld := tooOldError(d.admitted)
+		n.refuseTooOld(tooOld)
+		return tooOld
+	}
 	if err == nil {
 		err = n.admit(d.admitted)
 		n.sendRejection(d.admitted, err)

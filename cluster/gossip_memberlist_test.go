@@ -201,7 +201,7 @@ func (r *rig) expect(what string, got, want any) {
 
 func aliveMessage(name string, incarnation uint32, meta string) []byte {
 	return wire.Message(wire.KindAlive, "Node", name, "Name", name, "Incarnation", incarnation, "Meta", meta,
-		"Addr", string(loopback.AsSlice()), "Port", uint32(1), "Vsn", "\x01\x05\x02\x00\x00\x00")
+		"Addr", string(loopback.AsSlice()), "Port", uint32(1), "Vsn", "\x01\x05\x02\x00\x01\x00")
 }
 
 func verdict(kind byte, name, from string, incarnation uint32) []byte {

@@ -66,7 +66,7 @@ func TestOversizedAndMalformedMessagesAreRefused(t *testing.T) {
 // Forks of memberlist index an entry's version list without a bounds check, so a short list must never reach them.
 func TestShortVersionsAreRefused(t *testing.T) {
 	n := start(t, "node1")
-	good := wire.Message(0, "Name", "a", "Vsn", "\x01\x05\x02\x00\x00\x00")[1:]
+	good := wire.Message(0, "Name", "a", "Vsn", "\x01\x05\x02\x00\x01\x00")[1:]
 	for i, bad := range [][]byte{
 		wire.Message(0, "Vsn", "\x01")[1:],
 		wire.Message(0, "Vsn", "\x01\x05\x02\x00\x00")[1:],

@@ -116,7 +116,7 @@ func TestStarvedNodeIsNotSuspected(t *testing.T) {
 func TestMemberlistSuspectsNobodyAfterALocalError(t *testing.T) {
 	withRig(t, func(r *rig) {
 		r.on("Write", func() error { return errors.New("skipped") })
-		alive := wire.Message(wire.KindAlive, "Node", "peer", "Addr", "\x7f\x00\x00\x01", "Port", uint32(1), "Incarnation", uint32(1), "Vsn", "\x01\x05\x02\x00\x00\x00")
+		alive := wire.Message(wire.KindAlive, "Node", "peer", "Addr", "\x7f\x00\x00\x01", "Port", uint32(1), "Incarnation", uint32(1), "Vsn", "\x01\x05\x02\x00\x01\x00")
 		r.packets <- &memberlist.Packet{Buf: alive}
 		if time.Sleep(time.Minute); r.NumMembers() != 2 || r.GetHealthScore() != 0 {
 			r.t.Errorf("got %d members and health score %d, want 2 and 0", r.NumMembers(), r.GetHealthScore())

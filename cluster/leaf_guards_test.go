@@ -496,7 +496,7 @@ func (s *guardSite) hello(from, home *Node, record []byte) (*control.Conn, error
 	conn, _, err := from.dialer.openControl(s.t.Context(), nil, home.address(), func() {})
 	must(s.t, err)
 	s.t.Cleanup(conn.Close)
-	hello := wire.Hello{HeartbeatInterval: maxHeartbeatInterval, Record: record}
+	hello := wire.Hello{HeartbeatInterval: maxHeartbeatInterval, Record: record, Level: wire.Level}
 	_, err = from.dialer.greet(s.t.Context(), conn, home.address(), wire.FrameHello, hello.Append(nil), wire.FrameWelcome)
 	return conn, err
 }

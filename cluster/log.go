@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cluster/internal/mlnet"
+	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/internal/limit/ratelog"
 )
 
@@ -121,6 +122,9 @@ func (a *logAdapter) Write(p []byte) (int, error) {
 	}
 	if strings.HasSuffix(text, mlnet.ErrLinkFull.Error()) || strings.HasSuffix(text, mlnet.ErrLeaf.Error()) {
 		level = slog.LevelDebug
+	}
+	if strings.Contains(text, wire.TextTooOld) {
+		level = slog.LevelDebug // refuseTooOld logs it once
 	}
 	text = strings.Replace(text, blamesNetwork, blamesKeys, 1)
 	for _, rule := range memberlistLevels {

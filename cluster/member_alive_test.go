@@ -147,7 +147,7 @@ func FuzzNotifyAlive(f *testing.F) {
 	n := isolated(f)
 	d := callbacks(n)
 	f.Fuzz(func(t *testing.T, name string, meta, addr []byte, port uint16, version byte) {
-		peer := &memberlist.Node{Name: name, Meta: meta, Addr: addr, Port: port, PMin: 1, PMax: 5, PCur: version}
+		peer := &memberlist.Node{Name: name, Meta: meta, Addr: addr, Port: port, PMin: 1, PMax: 5, PCur: version, DMax: 1}
 		own := n.record(n.key)
 		n.table, n.limiter = roster.NewTable(n.key, 4), pace.Limiter{} // forgets earlier inputs
 		n.table.Put(own)
@@ -212,7 +212,7 @@ func TestProtocolOfKnownMemberIsChecked(t *testing.T) {
 		a.mu.RUnlock()
 		claim := &memberlist.Node{
 			Name: b.key, Addr: known.Addr.Addr().AsSlice(), Port: known.Addr.Port(), Meta: known.Raw,
-			PMin: 1, PMax: 5, PCur: memberlistProtocol,
+			PMin: 1, PMax: 5, PCur: memberlistProtocol, DMax: 1,
 		}
 		if err := callbacks(a).NotifyAlive(claim); err != nil {
 			t.Fatalf("a valid alive message was rejected: %v", err)

@@ -119,6 +119,8 @@ func (n *Node) mergeRecord(raw []byte) *roster.Record {
 		n.noteGoodbyeLocked(r.Key)
 	case n.table.HasLeft(r.Key), ownName:
 		// Ignore the record of an instance that has left. member_conflict.go handles records with this node's name.
+	case n.isTooOldLocked(r.Key):
+		// The record does not show the version, but an earlier message did.
 	case n.isStaleLocked(r):
 		n.count(&n.stats.Rejected.Stale)
 	case n.table.HasCapacityFor(r) && n.liveness.hasCapacityLocked():

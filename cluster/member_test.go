@@ -134,7 +134,7 @@ func aliveOf(t testing.TB, md *codec.Metadata) *memberlist.Node {
 	}
 	return &memberlist.Node{
 		Name: roster.Key(md.Name, md.Instance), Addr: net.IPv4(127, 0, 0, 1).To4(), Port: 1, Meta: meta,
-		PMin: 1, PMax: memberlist.ProtocolVersionMax, PCur: memberlistProtocol,
+		PMin: 1, PMax: memberlist.ProtocolVersionMax, PCur: memberlistProtocol, DMax: 1,
 	}
 }
 

@@ -43,7 +43,6 @@ const (
 var (
 	ErrLeafForbidden     = errors.New("leaf mode is disabled")
 	ErrLeafNeedsIdentity = errors.New("only a node with an identity can be a leaf")
-	ErrNeedsUpgrade      = errors.New("leaves require all members to be upgraded")
 )
 
 // Reach describes how other nodes connect to this one; see [Node.Reach].

@@ -142,7 +142,7 @@ type Rejected struct {
 	Metadata    uint64 // unreadable: from a different version or program, or corrupt
 	Name        uint64 // the names in memberlist and in the metadata differ
 	Address     uint64 // not the address of a single host, or at odds with the signed record
-	Protocol    uint64 // incompatible memberlist protocol versions
+	Protocol    uint64 // incompatible memberlist protocol versions, or a node that is too old
 	Members     uint64 // MaxMembers or the limit on leaves is reached, or the name has too many new instances
 	Departed    uint64 // the instance has already left
 	Unsigned    uint64 // unsigned although this node has a certificate, or the reverse

@@ -50,7 +50,7 @@ const (
 const lastIncarnation = math.MaxUint32
 
 // versions is the protocol version list that a node announces.
-var versions = []byte{1, 5, 2, 0, 0, 0}
+var versions = []byte{1, 5, 2, 0, 1, 0}
 
 // A field is a key and value of a msgpack message.
 type field struct {

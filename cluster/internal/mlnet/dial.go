@@ -44,6 +44,15 @@ func (ticket *DialTicket) AwaitClose(limit time.Duration) {
 	_, _ = ticket.stream.Conn.Read(make([]byte, 1))
 }
 
+// ReadErr returns the reason why the transport stopped reading the peer's response, which memberlist would reduce to
+// text.
+func (ticket *DialTicket) ReadErr() error {
+	if ticket.stream == nil {
+		return nil
+	}
+	return ticket.stream.err
+}
+
 // ticketConn prevents memberlist from closing a ticket's stream.
 type ticketConn struct{ *stream }
 

@@ -66,6 +66,17 @@ func (s *State) Append(b []byte) []byte {
 	return append(binary.BigEndian.AppendUint32(b, uint32(len(s.Consumer))), s.Consumer...)
 }
 
+// StateHead is how much of an encoded State [SenderOf] needs, in bytes.
+const StateHead = 1 + 8 + 1 + 255
+
+// SenderOf returns State.From from the start of an encoded State.
+func SenderOf(head []byte) (_ Instance, ok bool) {
+	r := reader{b: head}
+	r.number(1) // the version
+	from := r.instance()
+	return from, !r.truncated && !from.invalid()
+}
+
 var errState = errors.New("malformed state")
 
 // ParseState decodes a State, accepting only what Append could have written. The result aliases b.

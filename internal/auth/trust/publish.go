@@ -28,7 +28,6 @@ type Report struct {
 	Addr        string `json:"addr,omitempty"`        // empty for a leaf
 	Certificate []byte `json:"certificate,omitempty"` // nil if it has expired or is revoked
 	Confirmed   bool   `json:"confirmed,omitempty"`   // the node was asked, and has the charter and its gossip key
-	Legacy      bool   `json:"earlier,omitempty"`     // never set
 	Error       string `json:"error,omitempty"`       // why the node did not confirm when asked
 
 	// Started is when the node's process started. It is zero if the node did not confirm in a greeting.
