@@ -224,7 +224,7 @@ func assertedTypes(node ast.Node) (asserted []ast.Expr) {
 // Earlier releases exported some names only for sibling packages and marked them as deprecated. They must stay, but
 // no more may be added.
 func TestNoNewNameIsExportedForSiblings(t *testing.T) {
-	const released = 115
+	const released = 113
 	count := 0
 	for _, s := range product(t) {
 		text, err := os.ReadFile(filepath.Join("../..", s.path))
