@@ -6,7 +6,6 @@ import { Connection, DEFAULT_TIMEOUT } from "./connection.js";
 import { HANDLER, Listener, Subscription } from "./consumers.js";
 import { NOT_DELIVERED, ParleyError, UNKNOWN, atCaller, decodePublished } from "./errors.js";
 import { Fanout } from "./fanout.js";
-import { JOBS_VERSION } from "./frames.js";
 import { Job, withHandle } from "./job-handle.js";
 import { MapAccess } from "./map-access.js";
 import { SharedMap } from "./maps.js";
@@ -128,7 +127,6 @@ class Client {
       fields: { type: "members" },
       ...queryOptions("members", options),
       isRepeatable: true,
-      precheck: (session) => session.tooOldFor(JOBS_VERSION, "members()"),
     });
     return members.map(memberOf);
   }

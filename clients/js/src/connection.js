@@ -4,7 +4,7 @@
 import { onAbort } from "./aborts.js";
 import { Dialer, MIN_BACKOFF, jittered } from "./dialer.js";
 import { NOT_DELIVERED, ParleyError, UNKNOWN, UNREACHABLE, atCaller, callBack, errorLog, failure } from "./errors.js";
-import { JOBS_VERSION, duration } from "./frames.js";
+import { duration } from "./frames.js";
 import { UsedKeys, keyScope } from "./keys.js";
 import { Lost } from "./session.js";
 import { Deferred, Queue, waitAtMost } from "./waiting.js";
@@ -393,7 +393,6 @@ export class Connection {
       try {
         /** @type {(session: Session, hasWaited: boolean) => Promise<Frame>} */
         const write = (session, hasWaited) => {
-          if (fields.type === "outbox") checkJobOptions(session, fields);
           instance = session.instance;
           const scope = key && keyScope(session, fields);
           const other = key && this.#keys.usedElsewhere(key, scope);
@@ -428,16 +427,6 @@ export class Connection {
       }
     }
   }
-}
-
-/**
- * @param {Session} session
- * @param {Frame} fields
- */
-function checkJobOptions(session, fields) {
-  const option = ["result", "delay", "at", "attempts"].find((name) => name in fields);
-  const tooOld = option && session.tooOldFor(JOBS_VERSION, `the option "${option}"`, NOT_DELIVERED);
-  if (tooOld) throw tooOld;
 }
 
 /**

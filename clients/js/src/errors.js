@@ -34,7 +34,11 @@ export function failure(code, fields, outcome, reason) {
   return new ParleyError(code, `${describe(fields)} failed (${outcome}): ${reason}`, outcome);
 }
 
-export const tooOld = () => new ParleyError("agent_too_old", "the agent is too old for this client; upgrade it");
+export const tooOld = () => new ParleyError(
+  "agent_too_old",
+  "the agent runs Parley 0.5 or older; stop it with SIGTERM or systemctl, " +
+    "and start it with the new program, as docs/operations/upgrades.md describes",
+);
 
 /** @param {unknown} thrown */
 export function textOf(thrown) {

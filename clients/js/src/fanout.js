@@ -3,7 +3,6 @@
 import { onAbort } from "./aborts.js";
 import { Reply } from "./classes.js";
 import { NOT_DELIVERED, ParleyError, UNKNOWN, failure } from "./errors.js";
-import { QUERIES_VERSION, ROLLOUTS_VERSION } from "./frames.js";
 import { query } from "./queries.js";
 import { Deferred, Queue } from "./waiting.js";
 
@@ -101,14 +100,12 @@ export class Fanout {
   async #findAudience() {
     const { to, alive, message: { fields: { topic, wait }, body, timeout, signal } } = this.#plan;
     const fields = { type: "audience", to, topic, wait, alive: alive || undefined };
-    const isRollout = alive || to !== undefined && !to.startsWith("@");
     /** @param {import("./session.js").Session} session */
     const precheck = (session) => {
       if (body.length > session.messageBytes) {
         return failure("too_large", fields, NOT_DELIVERED, `${body.length} bytes is too large; the limit is ${session.messageBytes}`);
       }
-      if (isRollout) return session.tooOldFor(ROLLOUTS_VERSION, "requestAll() with alive or node names");
-      return session.tooOldFor(QUERIES_VERSION, "requestAll()");
+      return undefined;
     };
     try {
       return (await query(this.#connection, { fields, timeout, signal, isRepeatable: true, precheck })).audience;

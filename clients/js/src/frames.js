@@ -4,13 +4,6 @@ import { NOT_DELIVERED, ParleyError } from "./errors.js";
 
 /** @typedef {Record<string, any>} Frame */
 
-/** The first protocol version with job handles, job options and members. */
-export const JOBS_VERSION = 5;
-/** The first version with the audience frame. */
-export const QUERIES_VERSION = 6;
-/** The first version whose audience frame takes "alive" and node names. */
-export const ROLLOUTS_VERSION = 7;
-
 const NEWLINE = 10;
 const SMALLEST_BUFFER = 4096;
 const HEAD_CHARACTERS = 400000; // a longer head could exceed the agent's line limit in UTF-8, which closes the connection

@@ -4,7 +4,6 @@ import { WAIT_TIME } from "./checks.js";
 import { Reply } from "./classes.js";
 import { DEFAULT_TIMEOUT } from "./connection.js";
 import { HANDLER_FAILED, ParleyError, UNREACHABLE } from "./errors.js";
-import { JOBS_VERSION } from "./frames.js";
 import { queryOptions } from "./options.js";
 import { query } from "./queries.js";
 
@@ -113,7 +112,7 @@ export class Job {
   /** @param {import("./session.js").Session} session */
   #precheck(session) {
     const sharesOutbox = this.#sharedOutbox && this.#sharedOutbox === session.sharedOutbox;
-    if (session.node === this.#node || sharesOutbox) return session.tooOldFor(JOBS_VERSION, "job handles");
+    if (session.node === this.#node || sharesOutbox) return undefined;
     const where = this.#sharedOutbox ? "in the shared outbox of" : "on";
     const problem = `the job ${this.id} is stored ${where} the agent "${this.#node}", but the client is now connected to "${session.node}"`;
     return new ParleyError("agent_replaced", `${problem}; connect to "${this.#node}", and call job(id) there`);

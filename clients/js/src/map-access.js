@@ -1,13 +1,11 @@
 // The options, value encoding and calls that all operations on one map share.
 
 import { isOpaque } from "./classes.js";
-import { NOT_DELIVERED, ParleyError } from "./errors.js";
+import { ParleyError } from "./errors.js";
 import { duration } from "./frames.js";
 import { query } from "./queries.js";
 
 /** @typedef {import("./frames.js").Frame} Frame */
-
-const FIRST_VERSION = 4; // the first protocol version with maps
 
 const encoder = new TextEncoder();
 const decoder = new TextDecoder();
@@ -59,14 +57,11 @@ export class MapAccess {
     requireText("key", more.key);
     const fields = this.fields(type, more);
     const isRepeatable = type === "map_get";
-    const result = await query(this.connection, { fields, body, timeout: this.timeout, isRepeatable, precheck: checkVersion });
+    const result = await query(this.connection, { fields, body, timeout: this.timeout, isRepeatable });
     this.noteSync(result);
     return result;
   }
 }
-
-/** @param {import("./session.js").Session} session */
-export const checkVersion = (session) => session.tooOldFor(FIRST_VERSION, "maps", NOT_DELIVERED);
 
 /**
  * @param {string} what

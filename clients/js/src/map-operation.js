@@ -2,7 +2,6 @@
 
 import { NO_BYTES } from "./classes.js";
 import { NOT_DELIVERED, ParleyError, UNKNOWN, UNREACHABLE, atCaller, decodeError, describe } from "./errors.js";
-import { checkVersion } from "./map-access.js";
 import { Deferred, LONGEST_TIMER } from "./waiting.js";
 
 /** @typedef {import("./frames.js").Frame} Frame */
@@ -120,11 +119,6 @@ export class MapOperation {
   /** @param {Session} session */
   attach(session) {
     if (this.phase !== "waiting" || session.hasEnded) return;
-    const tooOld = checkVersion(session);
-    if (tooOld) {
-      this.giveUp(tooOld);
-      return;
-    }
     this.#ref = session.attach(this, this.#fields, this.#body);
     this.#session = session;
     this.#unrefused++;

@@ -13,7 +13,7 @@ import { Lost } from "./session.js";
  * @property {number} timeout
  * @property {AbortSignal} [signal]
  * @property {boolean} isRepeatable Whether to retry even if the call may have taken effect.
- * @property {(session: import("./session.js").Session) => ParleyError | undefined} precheck Returns an error if the
+ * @property {(session: import("./session.js").Session) => ParleyError | undefined} [precheck] Returns an error if the
  * session cannot make the call.
  */
 
@@ -27,7 +27,7 @@ export async function query(connection, { fields, body, timeout, signal, isRepea
   while (true) {
     try {
       return await connection.withCapacity({ fields, body: body ?? NO_BYTES, timeout, signal }, deadline, false, (session) => {
-        const error = precheck(session);
+        const error = precheck?.(session);
         if (error) throw error;
         return session.call({ ...fields, timeout: duration(deadline - performance.now()) }, body, deadline, signal).result;
       });

@@ -3,7 +3,7 @@
 
 import { Delivery } from "./delivery.js";
 import { HANDLER_FAILED, Never, NotNow, ParleyError, UNREACHABLE, callBack, decodeError, textOf } from "./errors.js";
-import { JOBS_VERSION, duration } from "./frames.js";
+import { duration } from "./frames.js";
 import { StoredJobs } from "./jobs.js";
 import { StuckHandlers, TIMEOUT_REASON } from "./stuck.js";
 import { Unhandled } from "./unhandled.js";
@@ -141,7 +141,7 @@ export class Receiver {
   async #cancelAndCount(unhandled) {
     unhandled.isComplete = this.isExhausted;
     unhandled.lost = [...this.inProgress].filter((delivery) => this.#isLostSilently(delivery)).length;
-    if (this.#session && this.#isAttached && this.#session.version > 1) {
+    if (this.#session && this.#isAttached) {
       this.#session.write({ type: "drain", ref: this.#ref, declined: true });
     } else { // the agent cannot report its count
       this.#session?.write({ type: "cancel", ref: this.#ref });
@@ -207,7 +207,7 @@ export class Receiver {
     if (this.#session || this.isExhausted || session.hasEnded) return;
     const fields = { ...this.#settings.fields };
     if (fields.limit) fields.limit -= this.#received;
-    if (this.#stored && session.version > 2) Object.assign(fields, this.#stored.listenFields(fields.slots));
+    if (this.#stored) Object.assign(fields, this.#stored.listenFields(fields.slots));
     this.#ref = session.attach(this, fields);
     this.#session = session;
     this.#messageBytes = session.messageBytes;
@@ -288,8 +288,6 @@ export class Receiver {
       this.#cancelJob(frame.seq, frame.reason);
     } else if (frame.type === "fault" && this.#isAttached) {
       this.#settings.connection.report(error);
-    } else if (frame.type === "fault" && this.#settings.fields.timeout && session && session.version < 2) {
-      this.#exhaust(new ParleyError("agent_too_old", `${this.#name}: the agent is too old for a timeout; upgrade it, or omit timeout`));
     } else if (session && error?.code === UNREACHABLE) {
       this.#loseAttachment();
       if (!this.isExhausted) this.#retry = setTimeout(() => this.attach(session), RETRY_PAUSE);
@@ -491,7 +489,7 @@ export class Receiver {
     if (message.attempt) return duration(delay);
     if (!this.#hasReportedDelay) {
       this.#hasReportedDelay = true;
-      const problem = `the agent or the sender "${message.sender}" is too old for the delay of NotNow, so jobs are retried within 5 s; upgrade it`;
+      const problem = `the sender "${message.sender}" does not support the delay of NotNow, so its jobs are retried within 5 s`;
       this.#settings.connection.report(new ParleyError("agent_too_old", `${this.#name}: ${problem}`));
     }
     return undefined;
@@ -523,9 +521,7 @@ export class Receiver {
   #answer(delivery, fields, body, mayWait) {
     this.#stored?.finish(delivery, fields, body);
     if (delivery.seq !== undefined && this.#session && delivery.session === this.#session) {
-      // The agent may have been downgraded while a stored job was running.
-      const known = this.#session.version < JOBS_VERSION ? { error: fields.error, not_now: fields.not_now, never: fields.never } : fields;
-      this.#session.write({ type: "answer", ref: this.#ref, seq: delivery.seq, ...known }, body);
+      this.#session.write({ type: "answer", ref: this.#ref, seq: delivery.seq, ...fields }, body);
       if (!mayWait) this.#session.writeNow();
     }
     this.inProgress.delete(delivery);

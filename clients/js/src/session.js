@@ -2,7 +2,7 @@
 
 import { onAbort } from "./aborts.js";
 import { Delivery } from "./delivery.js";
-import { ParleyError, UNKNOWN, UNREACHABLE, decodeError, failure, textOf } from "./errors.js";
+import { ParleyError, UNKNOWN, UNREACHABLE, decodeError, failure, textOf, tooOld } from "./errors.js";
 import { ByteBuffer, FrameReader, appendFrame } from "./frames.js";
 import { Deferred } from "./waiting.js";
 import { SendWindow, isOutsideWindow } from "./window.js";
@@ -53,6 +53,7 @@ import { SendWindow, isOutsideWindow } from "./window.js";
 
 /** @typedef {{fields: Frame, answer: Deferred<Frame>, lane: Lane | undefined, size: number, deadline: number}} Call */
 
+const MIN_VERSION = 8; // of the protocol; Parley 0.5 announces 6
 const BATCH_BYTES = 64 << 10; // a publisher yields to the event loop after this many bytes
 const LATE_TIME = 4000; // extra time after a call's timeout to wait for the outcome from a responsive agent
 const ABORT_TIME = 500; // how long an aborted call waits for its outcome
@@ -76,7 +77,6 @@ export class Session {
   node = "";
   instance = "";
   sharedOutbox = "";
-  version = 0;
   messageBytes = 0;
   window = new SendWindow((lane) => this.#writeFlush(lane), (error, count) => this.#owner.quietFailed(error, count));
   hasEnded = false;
@@ -147,16 +147,6 @@ export class Session {
     for (const [ref, call] of this.#calls) call.answer.reject(new Lost(ref <= this.#writtenRef));
     this.#calls.clear();
     this.window.end(`the connection to the agent closed: ${reason}`);
-  }
-
-  /**
-   * @param {number} version
-   * @param {string} feature
-   * @param {import("./api.js").Outcome} [outcome]
-   */
-  tooOldFor(version, feature, outcome) {
-    if (this.version >= version) return undefined;
-    return new ParleyError("agent_too_old", `the agent "${this.node}" is too old for ${feature}; upgrade it`, outcome);
   }
 
   /**
@@ -318,14 +308,13 @@ export class Session {
   }
 
   /**
-   * Queues a flush for one lane, and returns its ref. An agent of version 1 can only flush all lanes.
+   * Queues a flush for one lane, and returns its ref.
    * @param {Lane} lane
    * @returns {number}
    */
   #writeFlush({ kind, node }) {
     const ref = ++this.#lastRef;
-    const scope = this.version > 1 ? { kind, node: kind === "push" && node ? String(node) : undefined } : {};
-    this.write({ type: "flush", ref, ...scope });
+    this.write({ type: "flush", ref, kind, node: kind === "push" && node ? String(node) : undefined });
     return ref;
   }
 
@@ -390,12 +379,15 @@ export class Session {
   }
 
   /** @param {Frame} frame */
-  #welcome({ version, node, instance, shared_outbox = "", limits }) {
+  #welcome({ version = 0, node, instance, shared_outbox = "", limits }) {
+    if (version < MIN_VERSION) {
+      this.end("it is too old", tooOld());
+      return;
+    }
     this.node = node;
     this.instance = instance;
     this.sharedOutbox = shared_outbox;
     this.messageBytes = limits.message_bytes;
-    this.version = version;
     this.window.open(limits);
     this.#greeted.resolve(undefined);
   }

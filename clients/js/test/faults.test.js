@@ -52,6 +52,7 @@ test("connect fails on any response other than a welcome", async (t) => {
   const upgrade = "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: parley\r\n\r\n";
   for (const [response, code] of [
     ['HTTP/1.1 400 Bad Request\r\nContent-Length: 16\r\n\r\n{"code":"usage"}', "agent_too_old"],
+    [`${upgrade}{"type":"welcome","version":6}\n`, "agent_too_old"],
     ['HTTP/1.1 403 Forbidden\r\nContent-Length: 18\r\n\r\n{"code":"refused"}', "refused"],
     ["SSH-2.0\r\n", "agent_unreachable"],
     [`${upgrade}no JSON\n`, "agent_unreachable"],
@@ -65,9 +66,9 @@ test("connect fails on any response other than a welcome", async (t) => {
 
 test("a listener whose frame ends the session fails", async (t) => {
   const machine = Machine.of(t);
-  const socket = path.join(machine.dir, "old");
+  const socket = path.join(machine.dir, "refusing");
   const limits = { message_bytes: 99, calls: 99, window_bytes: 999999 };
-  const welcome = JSON.stringify({ type: "welcome", version: 1, node: "a", instance: "1", limits });
+  const welcome = JSON.stringify({ type: "welcome", version: 8, node: "a", instance: "1", limits });
   const server = net.createServer((peer) => peer.on("error", () => {}).on("data", (data) => {
     if (data.includes("GET")) peer.write("HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: parley\r\n\r\n");
     if (data.includes("hello")) peer.write(`${welcome}\n`);

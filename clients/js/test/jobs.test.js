@@ -122,14 +122,9 @@ describe("a job", { timeout }, () => {
     for (const args of [["why", 5000], [{ delay: 5000 }], ["why", { delay: "5s" }]]) assert.throws(() => new NotNow(...args), TypeError);
   });
 
-  it("is refused by an older agent, or has its fallback", async (t) => {
-    const { client: old } = await startProxy(t, agent, (text) => text.replace(/"version":\d+/, '"version":4').replace(/"attempt"/g, '"other"'));
-    for (const options of [{ result: true }, { delay: 1 }, { at: new Date() }, { attempts: 1 }]) {
-      await fails(old.outbox("b", topic, "", options), "agent_too_old", NOT_DELIVERED);
-    }
-    for (const call of [() => old.job("b/1").wait(), () => old.members()]) await fails(call(), "agent_too_old", undefined);
+  it("is retried without the delay if its sender reports no attempt", async (t) => {
+    ({ client: worker } = await startProxy(t, agent, (text) => text.replace(/"attempt"/g, '"other"')));
     let runs = 0;
-    worker = old;
     await work(() => ++runs < 3 && Promise.reject(new NotNow("closed", { delay: HOUR })));
     await (await store()).wait();
     assert.deepEqual(machine.codes, ["agent_too_old"]);

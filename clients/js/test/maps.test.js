@@ -63,7 +63,7 @@ test("values round-trip through set, get and list", { timeout }, async (t) => {
 });
 
 test("invalid calls are rejected", { timeout }, async (t) => {
-  const { machine, agent, client, flags, online } = await start(t);
+  const { machine, client, flags, online } = await start(t);
   for (const value of [undefined, NaN, { a: Infinity }, [undefined], { a: new Set([1]) }, Uint8Array.of(1), () => {}]) {
     await assert.rejects(flags.set("k", value), TypeError);
   }
@@ -74,9 +74,6 @@ test("invalid calls are rejected", { timeout }, async (t) => {
   await fails(flags.set("k".repeat(1025), 1), "too_large", NOT_DELIVERED);
   await fails(online.hold("k".repeat(2 * MIB), 1), "usage", NOT_DELIVERED);
   assert.deepEqual([(await flags.list()).size, machine.errors], [0, []]);
-
-  const old = (await startProxy(t, agent, (text) => text.replace(/"version":\d+/, '"version":3'))).client.map("online");
-  await Promise.all([old.get("k"), old.list(), old.hold("k", 1)].map((call) => fails(call, "agent_too_old", NOT_DELIVERED)));
 });
 
 test("a held key", { timeout }, async (t) => {

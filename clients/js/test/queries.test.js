@@ -100,7 +100,7 @@ describe("requestAll", { timeout }, () => {
     assert.deepEqual([(await summaries(query({ key: topic }))).sort(), runs], [first, 3]);
   });
 
-  it("throws if the whole query fails", async (t) => {
+  it("throws if the whole query fails", async () => {
     const wrong = [
       { to: "" }, { to: [] }, { to: ["@a", "@b"] }, { to: false }, { parallel: 0 }, { parallel: 1025 }, { failFast: "no" }, { alive: "no" },
       { ttl: 0 }, { owner: "ada" },
@@ -109,8 +109,6 @@ describe("requestAll", { timeout }, () => {
     await fails(collect(query({ to: "@nobody" })), "empty_group", NOT_DELIVERED);
     await fails(collect(query({}, new Uint8Array(MIB + 1))), "too_large", NOT_DELIVERED);
     await fails(collect(query({ signal: AbortSignal.abort() })), "canceled", NOT_DELIVERED);
-    ({ client } = await startProxy(t, agents.a, (text) => text.replace(/"version":\d+/, '"version":5')));
-    assert.match((await fails(collect(query()), "agent_too_old", NOT_DELIVERED)).message, /too old for requestAll\(\)/);
   });
 
   it("asks named nodes in their order", async () => {

@@ -42,7 +42,7 @@ async function openSession(t) {
   const made = {};
   const dial = async (events) => {
     made.feed = (frame) => events.data(new TextEncoder().encode(`${JSON.stringify(frame)}\n`));
-    made.feed({ type: "welcome", node: "a", instance: "1", limits: { message_bytes: 99, calls: 99, window_bytes: 9999 } });
+    made.feed({ type: "welcome", version: 8, node: "a", instance: "1", limits: { message_bytes: 99, calls: 99, window_bytes: 9999 } });
     return link;
   };
   t.mock.method(global, "setInterval", (tick) => {

@@ -12,7 +12,7 @@ import parley
 from agents import LIMIT, AsyncCase, Gate, Machine, until
 from parley import NOT_DELIVERED, UNKNOWN
 
-WELCOME = b'{"type":"welcome","version":1,"node":"a","instance":"1","limits":{"message_bytes":99,"calls":99,"window_bytes":999999}}\n'
+WELCOME = b'{"type":"welcome","version":8,"node":"a","instance":"1","limits":{"message_bytes":99,"calls":99,"window_bytes":999999}}\n'
 
 
 class Finding(AsyncCase):
@@ -74,6 +74,7 @@ class Finding(AsyncCase):
         upgrade = b"HTTP/1.1 101 Switching Protocols\r\n\r\n"
         for number, (response, code) in enumerate([
             (b'HTTP/1.1 400 Bad Request\r\nContent-Length: 16\r\n\r\n{"code":"usage"}', "agent_too_old"),
+            (upgrade + WELCOME.replace(b'"version":8', b'"version":6'), "agent_too_old"),
             (b'HTTP/1.1 403 Forbidden\r\nContent-Length: 18\r\n\r\n{"code":"refused"}', "refused"),
             (b"SSH-2.0\r\n", "agent_unreachable"),
             (upgrade + b"no JSON\n", "agent_unreachable"),
@@ -95,7 +96,7 @@ class Finding(AsyncCase):
                 await reader.readuntil(b'"listen"')
                 writer.write(b'{"type":"fault","error":{"code":"usage"}}\n')
 
-        path = str(self.machine.dir / "old")
+        path = str(self.machine.dir / "refusing")
         async with await asyncio.start_unix_server(respond, path):
             client = await self.connect(socket=path)
             await self.fails(client.listen("job", print), "usage", None)

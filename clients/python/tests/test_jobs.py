@@ -27,10 +27,6 @@ class Jobs(AsyncCase):
         await until(lambda: not self.client.connected)
         self.agent.start()
 
-    def pretend_older_agent(self) -> None:
-        assert self.client._connection.session
-        self.client._connection.session.version = 4
-
     async def test_any_client_gets_the_result(self) -> None:
         with parley.blocking.connect() as blocking:
             blocking.listen("job", lambda m: [m.json(), m.attempt, m.job_id] if m.body else None, group="workers")
@@ -94,13 +90,12 @@ class Jobs(AsyncCase):
 
     async def test_not_now_with_a_delay(self) -> None:
         later = parley.NotNow("later", delay=timedelta(days=1))
-        await self.client.listen("job", mock.Mock(side_effect=[later, later, "now"]), group="workers")
+        await self.client.listen("job", mock.Mock(side_effect=[later, "now"]), group="workers")
         job = (await self.connect()).job((await self.store()).id)
         while (status := await job.wait(0.005)).state != "delayed":
             self.assertIn(status.state, ("waiting", "running"))
-        self.pretend_older_agent()
         await job.retry(LIMIT)
-        self.assertEqual(((await job.result(LIMIT)).text, self.codes()), ("now", ["agent_too_old"]))
+        self.assertEqual(((await job.result(LIMIT)).text, self.codes()), ("now", []))
 
     async def test_result_that_cannot_be_sent(self) -> None:
         await self.client.listen("job", lambda m: bytes(2 << 20) if m.body else object(), group="workers")
@@ -130,11 +125,6 @@ class Jobs(AsyncCase):
             gate.opened.set()
             await self.fails(job.result(), "no_result", None)
         self.assertEqual(len(gate.began), 1)
-
-    async def test_older_agent_is_refused(self) -> None:
-        self.pretend_older_agent()
-        for call in (self.store(), self.client.job("a/1").cancel(), self.client.members()):
-            await self.fails(call, "agent_too_old", NOT_DELIVERED)
 
     async def test_members_and_advice(self) -> None:
         self.assertEqual([(m.name, m.status, m.self) for m in await self.client.members(timeout=LIMIT)], [("a", "alive", True)])

@@ -80,12 +80,6 @@ class Maps(AsyncCase):
         await self.fails(self.online.hold("k" * (2 << 20), 1), "usage", NOT_DELIVERED)
         self.assertEqual((await self.flags.list(), self.errors), ({}, []))
 
-        assert self.client._connection.session
-        current = b'"version":%d' % self.client._connection.session.version
-        old = (await self.connect_by_proxy((current, b'"version":3'))).map("online")
-        for call in (old.get("k"), old.list(), old.hold("k", 1)):
-            await self.fails(call, "agent_too_old", NOT_DELIVERED)
-
     async def test_unreadable_value_is_not_reported_as_a_deletion(self) -> None:
         await self.flags.set("k", "good")
         flags = (await self.connect_by_proxy((b'"good"', b"[[[[[["))).map("flags", timeout=LIMIT)

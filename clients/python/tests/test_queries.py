@@ -143,10 +143,6 @@ class Queries(QueryCase):
         self.assertRaises(TypeError, self.query, owner="ada")
         await self.fails(collect(self.query(to="@nobody")), "empty_group", NOT_DELIVERED)
         await self.fails(collect(self.query(BINARY + b"!")), "too_large", NOT_DELIVERED)
-        assert self.client._connection.session
-        self.client._connection.session.version = 5
-        error = await self.fails(collect(self.query()), "agent_too_old", NOT_DELIVERED)
-        self.assertIn("too old for request_all()", error.message)
 
     async def test_failed_command(self) -> None:
         self.listen_with_command("b", "cat; exit 3")

@@ -11,7 +11,7 @@ import parley
 from parley._session import Session
 from agents import AsyncCase
 
-WELCOME = b'{"type":"welcome","node":"a","instance":"1","limits":{"message_bytes":99,"calls":99,"window_bytes":9999}}\n'
+WELCOME = b'{"type":"welcome","version":8,"node":"a","instance":"1","limits":{"message_bytes":99,"calls":99,"window_bytes":9999}}\n'
 
 STREAM = b"""\
 {"type":"message","ref":1,"seq":7,"message":{"time":"T","kind":"request","from":"b","headers":{"x":"},\\"size\\":9}"}},"size":2}

@@ -68,7 +68,7 @@ export class ParleyError extends Error {
   failed: Record<string, ParleyError>;
   /** The receipt of a publish that failed because of its subscribers. Undefined for other errors. */
   published: Published | undefined;
-  /** If a request failed because its handler's command did, the command's exit code. Undefined if the agent or the receiver is too old. */
+  /** If a request failed because its handler's command did, the command's exit code. */
   exitCode: number | undefined;
   /** The standard output of that command, which may be empty. Undefined if `exitCode` is undefined. */
   output: Uint8Array | undefined;
@@ -473,11 +473,11 @@ export interface Message extends Content {
   readonly headers: Record<string, string>;
   /** An ID that stays the same when the message is redelivered. Published messages have one only in a queue group. */
   readonly id: string | undefined;
-  /** The ID that the producer of a stored job received. Undefined for other messages, or if the sender or the agent is too old. */
+  /** The ID that the producer of a stored job received. Undefined for other messages, or if the sender does not report it. */
   readonly jobId?: string | undefined;
   /**
    * The attempt number of a stored job, starting at 1. Failures and interruptions increase it, and NotNow does not.
-   * Undefined if the sender or the agent is too old.
+   * Undefined if the sender does not report it.
    */
   readonly attempt?: number | undefined;
   /** Aborted when the handler should stop, because the sender has stopped waiting or the connection was lost. */

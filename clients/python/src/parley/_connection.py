@@ -17,11 +17,10 @@ from ._errors import NOT_DELIVERED, UNKNOWN, UNREACHABLE, Error, ErrorLog, failu
 from ._frames import DEFAULT_TIMEOUT, plain_template, template
 from ._keys import UsedKeys, key_scope
 from ._link import Address
-from ._session import JOBS_VERSION, PROBE_SECONDS, SILENT, Lost, Result, Session, require_loop
+from ._session import PROBE_SECONDS, SILENT, Lost, Result, Session, require_loop
 from ._window import OVERHEAD, Lane, LaneKey
 
 _FORKED = "the client was created in the parent process; connect again after the fork"
-_JOB_OPTIONS = {"result", "delay", "at", "attempts"}
 _REPLACED = "agent_replaced"
 _REFUSAL_SECONDS = 30.0  # a refusal that lasts this long is treated as permanent
 _REFUSAL_GAP_SECONDS = 5.0  # the most time counted between two refusals; a longer gap is an outage or a suspend
@@ -379,8 +378,6 @@ class Connection:
                     raise failure(_REPLACED, _describe(kind, node, topic), UNKNOWN, reason)
                 if maybe_handled_by and not _may_repeat(kind, more, maybe_handled_by == session.instance):
                     raise Error(UNREACHABLE, "the agent has restarted, and no longer knows the idempotency key", NOT_DELIVERED)
-                if more and kind == "outbox" and (recent := more.keys() & _JOB_OPTIONS):
-                    session.require_version(JOBS_VERSION, f"the option {min(recent)}")
                 if more is None:
                     ref, answer = session.call(lane, plain_template(kind, node, topic, timeout, False), body, deadline)
                 else:

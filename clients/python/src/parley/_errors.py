@@ -31,7 +31,7 @@ class Error(Exception):
     published: Published | None
     """The receipt of a publish that failed because of its subscribers. None for other errors."""
     exit_code: int | None
-    """If a request failed because its handler's command did, the command's exit code. None if the agent or the receiver is too old."""
+    """If a request failed because its handler's command did, the command's exit code."""
     output: bytes | None
     """The standard output of that command, which may be empty. None if exit_code is None."""
 

@@ -13,7 +13,7 @@ from ._connection import Connection
 from ._errors import HANDLER_FAILED, Error, drop_outcome
 from ._frames import DEFAULT_TIMEOUT, call_template, options, parse_time
 from ._messages import Reply, Stored
-from ._session import JOBS_VERSION, Frame, Result, Session
+from ._session import Frame, Result, Session
 from ._window import Lane
 
 _ENDED = ("done", "failed", "cancelled")
@@ -125,7 +125,6 @@ class Job:
 
         def begin(lane: Lane[Session]) -> tuple[int, asyncio.Future[Result]]:
             session = lane.session
-            session.require_version(JOBS_VERSION, "job handles")
             self._check_agent(session)
             left = duration(min(end - loop.time(), LONGEST_CALL_SECONDS))
             form = call_template("job", options(id=self.id, timeout=left, wait=waits, **fields))

@@ -125,7 +125,10 @@ def unanswered(address: Address, seconds: float) -> Error:
 
 
 def too_old() -> Error:
-    return Error("agent_too_old", "the agent is too old for this client; upgrade it")
+    return Error("agent_too_old", (
+        "the agent runs Parley 0.5 or older; stop it with SIGTERM or systemctl, "
+        "and start it with the new program, as docs/operations/upgrades.md describes"
+    ))
 
 
 class LocalAgent:

@@ -15,8 +15,6 @@ from ._frames import call_template, options
 from ._session import Frame, Result, Session
 from ._window import Lane
 
-_FIRST_VERSION = 4  # the first protocol version with maps
-
 
 class MapAccess:
     def __init__(self, connection: Connection, name: str, timeout: float, wait: bool) -> None:
@@ -33,9 +31,6 @@ class MapAccess:
 
     def fields(self, timeout: float) -> Frame:
         return options(map=self.name, timeout=duration(timeout), wait=self._wait)
-
-    def require_version(self, session: Session) -> None:
-        session.require_version(_FIRST_VERSION, "maps")
 
     def note_sync(self, answer: Frame) -> None:
         before = self.sync
@@ -60,7 +55,6 @@ class MapAccess:
         deadline = loop.time() + self.timeout
 
         def begin(lane: Lane[Session]) -> tuple[int, asyncio.Future[Result]]:
-            self.require_version(lane.session)
             form = call_template(kind, {**self.fields(deadline - loop.time()), **fields}, has_body=bool(body))
             return lane.session.call(lane, form, body, deadline)
 

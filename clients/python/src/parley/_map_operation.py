@@ -86,11 +86,6 @@ class MapOperation:
     def attach(self, session: Session) -> None:
         if self.phase is not Phase.WAITING or session.ended.done():
             return
-        try:
-            self._access.require_version(session)
-        except Error as too_old:
-            self._exhaust(too_old)
-            return
         self._ref = session.attach(self, self._kind, {**self._access.fields(self._access.timeout), **self._fields}, self._body)
         self._session = session
         self._unrefused += 1

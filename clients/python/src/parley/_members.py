@@ -9,7 +9,7 @@ from datetime import datetime
 from ._agent_calls import call_agent
 from ._connection import Connection
 from ._frames import call_template, parse_time
-from ._session import JOBS_VERSION, Result, Session
+from ._session import Result, Session
 from ._window import Lane
 
 
@@ -32,7 +32,6 @@ async def list_members(connection: Connection, timeout: float) -> list[Member]:
     deadline = asyncio.get_running_loop().time() + timeout
 
     def begin(lane: Lane[Session]) -> tuple[int, asyncio.Future[Result]]:
-        lane.session.require_version(JOBS_VERSION, "members()")
         return lane.session.call(lane, call_template("members", {}), b"", deadline)
 
     result, _ = await call_agent(connection, "members()", ("members", None), 0, deadline, begin, may_repeat=True)

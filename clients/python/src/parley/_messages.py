@@ -131,7 +131,7 @@ class Message(_Body):
     def job_id(self) -> str | None:
         """The ID that the producer of a stored job received.
 
-        None for other messages, or if the sender or the agent is too old to report it.
+        None for other messages, or if the sender does not report it.
         """
         return self._head.fields.get("job_id")
 
@@ -139,7 +139,7 @@ class Message(_Body):
     def attempt(self) -> int | None:
         """The attempt number of a stored job, starting at 1. Failures and interruptions increase it, and NotNow does not.
 
-        None for other messages, or if the sender or the agent is too old to report it.
+        None for other messages, or if the sender does not report it.
         """
         return self._head.fields.get("attempt")
 

@@ -14,7 +14,7 @@ from ._connection import Connection
 from ._errors import NOT_DELIVERED, UNKNOWN, Error, failure
 from ._frames import call_template, options, template
 from ._messages import Reply
-from ._session import QUERIES_VERSION, ROLLOUTS_VERSION, Frame, Result, Session
+from ._session import Frame, Result, Session
 from ._window import Lane
 
 Target = Union[str, Sequence[str], None]
@@ -140,9 +140,6 @@ class Query:
 
         def begin(lane: Lane[Session]) -> tuple[int, asyncio.Future[Result]]:
             session = lane.session
-            session.require_version(QUERIES_VERSION, "request_all()")
-            if self._alive or self._to and not self._to.startswith("@"):
-                session.require_version(ROLLOUTS_VERSION, "request_all() with alive or node names")
             if len(self._body) > session.message_bytes:
                 raise failure("too_large", what, NOT_DELIVERED, f"{len(self._body)} bytes is too large; the limit is {session.message_bytes}")
             fields = options(to=self._to, topic=self._topic, wait=self._fields.get("wait"), alive=self._alive or None,

@@ -13,7 +13,7 @@ from ._errors import HANDLER_FAILED, UNREACHABLE, Error, decode_error
 from ._frames import frame
 from ._messages import Head, Message
 from ._resuming import StoredJobs
-from ._session import JOBS_VERSION, Frame, Session
+from ._session import Frame, Session
 from ._unhandled import Unhandled
 
 Handler = Callable[[Message], object]
@@ -133,7 +133,7 @@ class Receiver:
         unhandled.lost = sum(self._is_lost_silently(message) for message in self._running())
         self._unhandled = unhandled
         self._draining = True
-        if self._session and self._is_attached and self._session.version > 1:
+        if self._session and self._is_attached:
             self._session.write(frame("drain", ref=self._ref, declined=True))
             self._await_count(-1)
         elif self._session:  # the agent cannot report its count
@@ -186,7 +186,7 @@ class Receiver:
         fields = self._fields
         if "limit" in fields:
             fields = {**fields, "limit": fields["limit"] - self._received}
-        if self._stored and session.version > 2:
+        if self._stored:
             fields = {**fields, **self._stored.listen_fields(fields["slots"])}
         self._ref = session.attach(self, self._kind, fields)
         self._session = session
@@ -262,8 +262,6 @@ class Receiver:
             self._cancel_job(fields["seq"], fields.get("reason", ""))
         elif kind == "fault" and error and self._is_attached:
             self._connection.report(error)
-        elif kind == "fault" and "timeout" in self._fields and self._session and self._session.version < 2:
-            self._exhaust(Error("agent_too_old", f"{self._name}: the agent is too old for a timeout; upgrade it, or omit timeout"))
         elif kind in ("end", "fault"):
             if error and error.code == UNREACHABLE and (session := self._session):
                 self._lose_attachment()
@@ -428,15 +426,13 @@ class Receiver:
         if not answer:
             self._answer(head, result)
         elif head.seq is not None and session and head.session is session:
-            if "delay" in answer and (session.version < JOBS_VERSION or "attempt" not in head.fields):
+            if "delay" in answer and "attempt" not in head.fields:
                 self._report_ignored_delay()
-            if session.version < JOBS_VERSION:
-                answer = {name: value for name, value in answer.items() if name not in ("delay", "no_result")}
             session.write(frame("answer", ref=self._ref, seq=head.seq, **answer))
             session.write_now()
 
     def _report_ignored_delay(self) -> None:
         if not self._has_reported_delay:
             self._has_reported_delay = True
-            problem = "this agent or the sender's is too old for the delay of NotNow, so such jobs are retried within 5 s; upgrade it"
+            problem = "the sender does not support the delay of NotNow, so its jobs are retried within 5 s"
             self._connection.report(Error("agent_too_old", f"{self._name}: {problem}"))

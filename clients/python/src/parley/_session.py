@@ -9,16 +9,14 @@ from typing import Any, Callable, Protocol
 
 from ._errors import NOT_DELIVERED, UNKNOWN, UNREACHABLE, Error, decode_error
 from ._frames import frame, options
-from ._link import Address, Link
+from ._link import Address, Link, too_old
 from ._messages import Head, Message, received
 from ._window import OVERHEAD, Lane, LaneKey, Window
 
-JOBS_VERSION = 5  # the first protocol version with results, delays, job handles and members
-QUERIES_VERSION = 6  # the first with the audience frame
-ROLLOUTS_VERSION = 7  # the first whose audience frame takes "alive" and node names
 PROBE_SECONDS = 1.0  # an agent that does not answer a probe for this long counts as frozen
 SILENT = "the agent is not responding; check whether it is suspended or overloaded"
 
+_MIN_VERSION = 8  # of the protocol; Parley 0.5 announces 6
 _BATCH_FRAMES = 32  # write after this many frames, so that the agent works in parallel with the application
 _CACHED_HEADS = 1024
 FROZEN_SECONDS = 5  # a call fails this long after its timeout, even if the agent answers probes
@@ -87,8 +85,8 @@ class Session:
         self.instance = ""
         self.shared_outbox = ""
         self.message_bytes = 0
-        self.version = 0
 
+        self._is_too_old = False
         self._output: list[bytes] = []
         self._unprobed_bytes = 0
         self._last_ref = 0
@@ -114,6 +112,9 @@ class Session:
         finally:
             if not self.instance:
                 self._link.abort()
+        if self._is_too_old:
+            self.end("it is too old")
+            raise too_old()
         if self.ended.done():
             raise self._link.rejection() or Error(UNREACHABLE, f"the connection to {address} closed immediately: {self.ended.result()}")
 
@@ -212,10 +213,6 @@ class Session:
                 self.end("it is not responding, and the program is exiting")
         finally:
             flush.cancel()
-
-    def require_version(self, version: int, feature: str) -> None:
-        if self.version < version:
-            raise Error("agent_too_old", f'the agent "{self.node}" is too old for {feature}; upgrade it', NOT_DELIVERED)
 
     # Writing.
 
@@ -331,9 +328,9 @@ class Session:
         return lane.unflushed_bytes > lane.check_bytes and self.window.check_quiet(lane)
 
     def write_flush(self, key: LaneKey) -> int:
-        """Queue a flush for one lane, and return its ref. An agent of version 1 can only flush all lanes."""
+        """Queue a flush for one lane, and return its ref."""
         kind, node = key
-        scope = options(kind=kind, node=str(node) if node else None) if self.version > 1 else {}
+        scope = options(kind=kind, node=str(node) if node else None)
         self._last_ref += 1
         self.write(frame("flush", ref=self._last_ref, **scope))
         return self._last_ref
@@ -455,7 +452,7 @@ class Session:
     def _welcome(self, fields: Frame) -> None:
         limits = fields["limits"]
         self.window = Window(self, limits, self._owner.quiet_failed)
-        self.version = fields.get("version", 1)
+        self._is_too_old = fields.get("version", 0) < _MIN_VERSION
         self.node = fields["node"]
         self.instance = fields["instance"]
         self.shared_outbox = fields.get("shared_outbox", "")
