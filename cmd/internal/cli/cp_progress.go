@@ -81,7 +81,7 @@ func (l *progressLine) etaLocked(p files.Progress, missing int64) string {
 		switch {
 		case p.Step == files.StepWaiting, missing == 0:
 			return "waiting for " + display.Word(p.Node)
-		case p.Idle >= idleShown && !p.Unconfirmed:
+		case p.Idle >= idleShown:
 			return fmt.Sprintf("no progress for %v", p.Idle.Truncate(time.Second))
 		case p.Step == files.StepChecking:
 			return "verifying the partial copy: " + formatBytes(p.Bytes)

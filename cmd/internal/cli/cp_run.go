@@ -74,7 +74,7 @@ func (r *copyRun) timeFault() error {
 	}
 	slices.Sort(r.withoutTime)
 	return api.NewFault(api.CodePartial, "", sprintf(
-		"copied, but the modification time was not preserved at %s: the agent runs an older release, or its file system cannot store that time; upgrade it, or omit --preserve",
+		"copied, but the modification time was not preserved at %s: the file system cannot store that time; omit --preserve",
 		strings.Join(r.withoutTime, ", ")), nil)
 }
 

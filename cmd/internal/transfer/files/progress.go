@@ -17,9 +17,6 @@ type Progress struct {
 	Report
 
 	Idle time.Duration
-	// Unconfirmed is true if the receiver runs an older release that sends no Reports. Bytes then counts what the
-	// local agent has accepted, which can be 2 MiB ahead of the receiver.
-	Unconfirmed bool
 }
 
 const (
@@ -68,7 +65,6 @@ func (t *tracker) begin() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.now.Report = Report{Step: StepWaiting}
-	t.now.Unconfirmed = false
 	t.began = t.skipSleepLocked()
 	t.open = false
 }
@@ -97,21 +93,11 @@ func (t *tracker) note(r Report) {
 	}
 }
 
-func (t *tracker) setUnconfirmed() {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	t.now.Unconfirmed = true
-}
-
 // end finishes an attempt. It returns whether the attempt advanced the transfer, and the time since the last advance.
-// If the receiver sends no reports, an attempt that sent any new bytes counts as having advanced just now.
 func (t *tracker) end() (advanced bool, stuck time.Duration) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	now := t.skipSleepLocked()
-	if t.now.Unconfirmed && !t.advanced.Before(t.began) {
-		t.advanced, t.moved = now, now
-	}
 	return t.advanced.After(t.began), now.Sub(t.advanced)
 }
 
@@ -170,7 +156,7 @@ func (t *transfer) supervise(ctx context.Context) error {
 		_, age := t.tracker.phase()
 		idle := min(p.Idle, age)
 		switch {
-		case !p.Unconfirmed && p.Idle > t.Retry && idle > t.Timeout:
+		case p.Idle > t.Retry && idle > t.Timeout:
 			return idleFault(p)
 		case idle < idleNotice:
 			told = false
@@ -184,10 +170,7 @@ func (t *transfer) supervise(ctx context.Context) error {
 
 func whyIdle(p Progress) string {
 	node, idle := display.Word(p.Node), p.Idle.Truncate(time.Second)
-	switch {
-	case p.Unconfirmed:
-		return fmt.Sprintf("%s runs an older release, which does not report progress", node)
-	case p.Step == StepWaiting:
+	if p.Step == StepWaiting {
 		return fmt.Sprintf("%s has accepted the transfer, but has not responded for %v", node, idle)
 	}
 	return fmt.Sprintf("%s has reported no progress for %v", node, idle)
@@ -195,9 +178,5 @@ func whyIdle(p Progress) string {
 
 func idleFault(p Progress) *api.Fault {
 	advice := api.Advise("check the link with %s. Repeat the command to resume the transfer, and increase --retry to allow more time", api.Command("ping"))
-	if p.Step == StepWaiting {
-		advice = api.Advise("a node that runs an older release does not respond if it cannot connect to this one (check with %s), "+
-			"or while it reads a large partial file (increase --retry)", api.Command("doctor"))
-	}
 	return api.Explain(api.CodeTimeout, "", "cp failed: "+whyIdle(p), advice, nil)
 }

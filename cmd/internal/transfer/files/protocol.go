@@ -22,21 +22,21 @@ const Topic = "parley/cp"
 
 // Header announces a transfer.
 type Header struct {
-	Name       string      `json:"name"`                  // the name on the receiver, without a directory
-	Size       int64       `json:"size"`                  // in bytes
-	Modified   time.Time   `json:"modified"`              // with Name, Size and the sender, identifies a transfer to resume
-	Mode       fs.FileMode `json:"mode,omitempty"`        // permission bits; 0 means 0600
-	CanCompare bool        `json:"can_compare,omitempty"` // the sender understands Offset.Compare
+	Name     string      `json:"name"`                // the name on the receiver, without a directory
+	Size     int64       `json:"size"`                // in bytes
+	Modified time.Time   `json:"modified"`            // with Name, Size and the sender, identifies a transfer to resume
+	Mode     fs.FileMode `json:"mode,omitempty"`      // permission bits; 0 means 0600
+	KeepTime bool        `json:"keep_time,omitempty"` // set the file's modification time to Modified
 
-	// Receivers of earlier releases ignore these.
+	// A receiver of 7218594 sends Offset.Compare and Reports only if these are set.
+	CanCompare   bool `json:"can_compare,omitempty"`
 	WantsReports bool `json:"wants_reports,omitempty"`
-	KeepTime     bool `json:"keep_time,omitempty"` // set the file's modification time to Modified
 }
 
 type Offset struct {
 	Offset  int64 `json:"offset"`            // bytes that the receiver already has
 	Compare bool  `json:"compare,omitempty"` // the receiver may have the whole file, and wants the checksum first
-	Reports bool  `json:"reports,omitempty"` // the receiver writes Reports
+	Reports bool  `json:"reports,omitempty"` // a sender of 7218594 relies on Reports only if this is set
 }
 
 type Report struct {

@@ -131,9 +131,6 @@ func hasTime(path string, t time.Time) bool {
 // an earlier Done was lost. Otherwise it returns an empty checksum. It only compares a file that came from the same
 // transfer, so that a sender cannot probe the contents of other files.
 func (r *Receiver) confirmExisting(ctx context.Context, in io.Reader, out io.Writer, file Header, part, path string) (checksum string, err error) {
-	if !file.CanCompare {
-		return "", nil
-	}
 	existing, err := os.Open(path)
 	if err != nil {
 		return "", nil
@@ -142,11 +139,11 @@ func (r *Receiver) confirmExisting(ctx context.Context, in io.Reader, out io.Wri
 	if info, err := existing.Stat(); err != nil || !r.cameFrom(part, info) {
 		return "", nil
 	}
-	if err := WriteLine(out, Offset{Compare: true, Reports: file.WantsReports}); err != nil {
+	if err := WriteLine(out, Offset{Compare: true, Reports: true}); err != nil {
 		return "", err
 	}
 	sum := sha256.New()
-	checked := newReporter(out, file, Report{Step: StepChecking})
+	checked := newReporter(out, Report{Step: StepChecking})
 	_, readErr := io.Copy(io.MultiWriter(sum, checked), contextReader{ctx, existing})
 	switch err := readChecksum(in, sum); {
 	case err != nil && err != errChecksum:
@@ -154,7 +151,7 @@ func (r *Receiver) confirmExisting(ctx context.Context, in io.Reader, out io.Wri
 	case err != nil, readErr != nil, existing.Chmod(receivedMode(file)) != nil, os.Chtimes(path, time.Time{}, receivedTime(file)) != nil:
 		return "", nil
 	}
-	if err := WriteLine(out, Offset{Offset: file.Size, Reports: file.WantsReports}); err != nil {
+	if err := WriteLine(out, Offset{Offset: file.Size, Reports: true}); err != nil {
 		return "", err
 	}
 	return hex.EncodeToString(sum.Sum(nil)), readChecksum(in, sum)
@@ -200,16 +197,16 @@ func (r *Receiver) receive(ctx context.Context, in io.Reader, out io.Writer, fil
 		}
 	}()
 	sum := sha256.New()
-	checked := newReporter(out, file, Report{Step: StepChecking})
+	checked := newReporter(out, Report{Step: StepChecking})
 	offset, err := resume(ctx, w, io.MultiWriter(sum, checked), file.Size)
 	if err != nil {
 		return "", err
 	}
-	if err := WriteLine(out, Offset{Offset: offset, Reports: file.WantsReports}); err != nil {
+	if err := WriteLine(out, Offset{Offset: offset, Reports: true}); err != nil {
 		return "", err
 	}
 	disk := &writeback{file: w}
-	copied := newReporter(out, file, Report{Step: StepCopying, Bytes: offset})
+	copied := newReporter(out, Report{Step: StepCopying, Bytes: offset})
 	rest := file.Size - offset
 	n, err := io.CopyBuffer(io.MultiWriter(disk, sum, copied), io.LimitReader(in, rest), make([]byte, 128<<10))
 	if err == nil && n < rest {

@@ -103,17 +103,15 @@ func TestRepeatedTransferReusesTheFileAndSetsItsMode(t *testing.T) {
 	sum := func(s string) string { h := sha256.Sum256([]byte(s)); return string(h[:]) }
 	for _, step := range []struct {
 		name, peer, sent, want string
-		compare                bool
 		mode, wantMode         os.FileMode
 	}{
-		{"new", "node1", a + sum(a), a, true, 0o644, 0o644},
-		{"answer lost", "node1", sum(a) + sum(a), a, true, 0o440, 0o440},
-		{"same size and time, other contents", "node1", sum(b) + b + sum(b), b, true, os.ModeSetuid | 0o777, 0o775},
-		{"older sender", "node1", b + sum(b), b, false, 0, 0o600},
-		{"no comparison for another node", "node2", b + sum(b), b, true, 0, 0o600},
+		{"new", "node1", a + sum(a), a, 0o644, 0o644},
+		{"answer lost", "node1", sum(a) + sum(a), a, 0o440, 0o440},
+		{"same size and time, other contents", "node1", sum(b) + b + sum(b), b, os.ModeSetuid | 0o777, 0o775},
+		{"no comparison for another node", "node2", b + sum(b), b, 0, 0o600},
 	} {
 		var in bytes.Buffer
-		_ = WriteLine(&in, Header{Name: "f", Size: minPartSize, Mode: step.mode, CanCompare: step.compare})
+		_ = WriteLine(&in, Header{Name: "f", Size: minPartSize, Mode: step.mode})
 		in.WriteString(step.sent)
 		if err := r.serve(t.Context(), func(error) {}, step.peer, bufio.NewReader(&in), io.Discard); err != nil {
 			t.Fatalf("%s: %v", step.name, err)

@@ -9,21 +9,18 @@ import (
 const reportInterval = 500 * time.Millisecond
 
 type reporter struct {
-	sender io.Writer // nil if the sender wants no reports
+	sender io.Writer
 	report Report
 	last   time.Time
 }
 
-func newReporter(sender io.Writer, file Header, first Report) *reporter {
-	if !file.WantsReports {
-		sender = nil
-	}
+func newReporter(sender io.Writer, first Report) *reporter {
 	return &reporter{sender: sender, report: first, last: time.Now()}
 }
 
 func (r *reporter) Write(b []byte) (int, error) {
 	r.report.Bytes += int64(len(b))
-	if r.sender == nil || time.Since(r.last) < reportInterval {
+	if time.Since(r.last) < reportInterval {
 		return len(b), nil
 	}
 	r.last = time.Now()

@@ -96,7 +96,7 @@ func (s *Sender) send(ctx context.Context, node string, nodes int) (Result, erro
 			return t.Result, err
 		}
 		if s.Retrying != nil && (f.Code != reported || time.Since(reportedAt) >= retryNotice) {
-			s.Retrying(cmp.Or(f.Reason, f.Message), s.Retry-stuck) // agents of earlier releases send no Reason
+			s.Retrying(cmp.Or(f.Reason, f.Message), s.Retry-stuck) // a fault without advice may have no Reason
 			reported, reportedAt = f.Code, time.Now()
 		}
 		if !pause.Sleep(ctx) {
@@ -273,9 +273,6 @@ func (t *transfer) negotiateOffset(ctx context.Context, file io.ReaderAt, w io.W
 	if err != nil {
 		return Offset{}, err
 	}
-	if !line.Reports {
-		t.tracker.setUnconfirmed()
-	}
 	if line.Compare {
 		sum := sha256.New()
 		if _, err := io.Copy(t.checking(sum), contextReader{ctx, io.NewSectionReader(file, 0, t.Header.Size)}); err != nil {
@@ -297,11 +294,7 @@ func (t *transfer) negotiateOffset(ctx context.Context, file io.ReaderAt, w io.W
 }
 
 func (t *transfer) sendRest(w io.Writer, in io.Reader, at Offset) error {
-	start := Report{StepCopying, at.Offset}
-	t.tracker.note(start)
-	if !at.Reports {
-		w = io.MultiWriter(w, &counter{t.tracker, start})
-	}
+	t.tracker.note(Report{StepCopying, at.Offset})
 	rest := t.Header.Size - at.Offset
 	n, err := io.CopyBuffer(w, io.LimitReader(in, rest), make([]byte, 256<<10))
 	if err == nil && n < rest {

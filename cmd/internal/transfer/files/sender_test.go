@@ -2,7 +2,6 @@ package files
 
 import (
 	"bufio"
-	"bytes"
 	"context"
 	"io"
 	"log/slog"
@@ -26,7 +25,6 @@ type link struct {
 	delay    time.Duration // before a break is noticed
 	rate     int           // bytes per second; 0 means no limit
 	stallAt  int64         // if not 0, the link stalls after this many bytes
-	earlier  bool          // the receiver runs an older release, without Reports and KeepTime
 	mute     bool          // the receiver's output is dropped
 	carried  int64         // total bytes in all streams
 	progress []Progress    // given to Progress
@@ -70,10 +68,6 @@ func (l *linkReader) Read(b []byte) (int, error) {
 		return 0, l.ctx.Err()
 	}
 	n, err := l.r.Read(b[:min(len(b), 8<<10)])
-	if l.earlier {
-		copy(b, bytes.Replace(b[:n], []byte("wants_reports"), []byte("unknown_field"), 1))
-		copy(b, bytes.Replace(b[:n], []byte("keep_time"), []byte("some_flag"), 1))
-	}
 	if l.rate > 0 {
 		time.Sleep(time.Duration(n) * time.Second / time.Duration(l.rate))
 	}
@@ -146,19 +140,6 @@ func TestSlowTransferReportsProgressAndCompletes(t *testing.T) {
 				t.Fatalf("got %+v, want about %d bytes", p, arrived)
 			}
 		}
-	})
-}
-
-func TestReceiverWithoutReportsIsNotConsideredStalled(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		l := &link{rate: 10_000, earlier: true}
-		s := newSender(t, l)
-		s.Retry = 2 * time.Second
-		r, err := s.Send(t.Context(), "b")
-		if err != nil || len(l.notices) == 0 || !strings.Contains(l.notices[0], "b runs an older release") {
-			t.Fatalf("got %v and the notices %q, want success with a notice about the older release", err, l.notices)
-		}
-		wantCopy(t, r.Done)
 	})
 }
 
@@ -264,16 +245,15 @@ func TestSendToGroup(t *testing.T) {
 func TestTimeKeptIsSetOnlyIfTheReceiverConfirms(t *testing.T) {
 	past := time.Date(1999, 2, 3, 4, 5, 6, 0, time.UTC)
 	for name, c := range map[string]struct {
-		modified             time.Time
-		asked, earlier, kept bool
+		modified    time.Time
+		asked, kept bool
 	}{
 		"asked":               {modified: past, asked: true, kept: true},
 		"not asked":           {modified: past},
-		"an older release":    {modified: past, asked: true, earlier: true},
 		"beyond the system's": {modified: past.AddDate(7000, 0, 0), asked: true},
 	} {
 		t.Run(name, func(t *testing.T) {
-			s := newSender(t, &link{earlier: c.earlier})
+			s := newSender(t, &link{})
 			s.Header.Modified, s.Header.KeepTime = c.modified, c.asked
 			for range 2 { // the second time the receiver finds the file
 				r, err := s.Send(t.Context(), "b")
