@@ -48,8 +48,7 @@ type Config struct {
 // Client is a client of one local agent. It is safe for concurrent use, and a program normally needs only one.
 //
 // Its calls and listeners share one connection to the agent's Unix socket, which it opens when it is first needed and
-// again after the agent restarts. An agent up to version 0.5 needs another connection for each message in flight.
-// Call [Client.Shutdown] or [Client.Close] to release it.
+// again after the agent restarts. Call [Client.Shutdown] or [Client.Close] to release it.
 //
 // At most 1,024 calls and 16 MiB of bodies are in flight, and further calls wait. One slow node, group or topic can use only
 // a part of that capacity, so it does not block the calls to others. Several stalled nodes together can block large calls to

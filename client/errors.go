@@ -1,7 +1,6 @@
 package client
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -95,7 +94,7 @@ type Error struct {
 	Message string
 
 	// ExitCode and Output are the exit code and standard output of a command that failed while handling a request. They
-	// are zero for other errors, and if the agent or the receiver is too old to report them.
+	// are zero for other errors.
 	ExitCode int
 	Output   []byte
 
@@ -173,7 +172,7 @@ func withGoAdvice(err error) error {
 }
 
 func receiverError(f api.Failure) error {
-	e := newError(cmp.Or(f.Code, api.CodeInternal), f.Outcome, f.Error, nil) // older agents send no code
+	e := newError(f.Code, f.Outcome, f.Error, nil)
 	e.isDenied = f.Denied
 	return e
 }

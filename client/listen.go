@@ -30,7 +30,7 @@ type Message struct {
 	Attempt int
 
 	// JobID is the ID that [Client.Put] or its equivalent returned for a stored message. It is empty for other
-	// messages, and if the sender or the agent is too old to report it.
+	// messages, and if the sender does not report it.
 	JobID string
 }
 

@@ -49,7 +49,7 @@ type answer struct {
 	// Age is the node's uptime in milliseconds. If keys were never rotated, the oldest node's key wins a tie.
 	Age int64 `json:"age,omitempty"`
 
-	Revoked RevocationList `json:"revoked,omitzero"` // omitted by older releases
+	Revoked RevocationList `json:"revoked,omitzero"` // zero without an identity
 
 	from string
 }

@@ -8,8 +8,7 @@ import (
 	"strings"
 )
 
-// RevocationList identifies a node's revocation list. It is zero for a node that does not report one, such as
-// a node of an earlier release.
+// RevocationList identifies a node's revocation list. It is zero for a node that does not report one.
 type RevocationList struct {
 	Entries int    `json:"entries"` // the number of revoked names and serial numbers
 	Digest  string `json:"digest"`  // equal for lists with the same entries

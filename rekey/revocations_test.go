@@ -22,7 +22,7 @@ func TestCompareRevocations(t *testing.T) {
 	}
 }
 
-// Nodes that report no revocation list, such as those of earlier releases, must not block a rotation.
+// Nodes that report no revocation list must not block a rotation.
 func TestRotateWithUnreportedLists(t *testing.T) {
 	w := newWorld(t, "a", "b")
 	_, r, err := w.nodes["a"].keys.Rotate(t.Context())

@@ -29,14 +29,9 @@ groups:
           summary: Prometheus has no Parley targets
           runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/troubleshooting.md#a-node-is-down-or-missing
 
-      # A sleeping or offline leaf is not a failure. Earlier versions do not export parley_leaves_away, so their
-      # count is used only if no node in the job exports it.
+      # A sleeping or offline leaf is not a failure.
       - alert: ParleyMemberFailed
-        expr: |
-          (
-            max by (job) (parley_members{status="failed"} - ignoring (status) parley_leaves_away)
-            or max by (job) (parley_members{status="failed"})
-          ) > 0
+        expr: max by (job) (parley_members{status="failed"} - ignoring (status) parley_leaves_away) > 0
         for: 2m
         labels: {severity: warning}
         annotations:

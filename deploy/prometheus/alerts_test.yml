@@ -41,10 +41,11 @@ tests:
   - interval: 1m
     input_series:
       - {series: 'parley_members{job="parley",instance="bad",status="failed"}', values: 1x30}
+      - {series: 'parley_leaves_away{job="parley",instance="bad"}', values: 0x30}
       - {series: 'parley_members{job="parley2",instance="good",status="failed"}', values: 0x30}
+      - {series: 'parley_leaves_away{job="parley2",instance="good"}', values: 0x30}
       - {series: 'parley_members{job="parley3",instance="home",status="failed"}', values: 2x30}
       - {series: 'parley_leaves_away{job="parley3",instance="home"}', values: 2x30}
-      - {series: 'parley_members{job="parley3",instance="earlier",status="failed"}', values: 2x30}
       - {series: 'parley_members{job="parley4",instance="home",status="failed"}', values: 3x30}
       - {series: 'parley_leaves_away{job="parley4",instance="home"}', values: 2x30}
     alert_rule_test:

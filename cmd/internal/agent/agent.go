@@ -226,7 +226,7 @@ func (a *Agent) Info(ctx context.Context) (api.Info, error) {
 		Name: m.Name, Cluster: a.cfg.Cluster.Cluster, Instance: m.Instance, Addr: a.Cluster.Addr(), BindHost: a.Cluster.BindHost(), Services: m.Services,
 		Socket: a.ports.control.Current(), Profile: string(profile), Encrypted: len(a.cfg.Cluster.Key) > 0 || a.cfg.Cluster.Security != nil,
 		Identity: a.identity(), Insecure: a.insecure(), Leaf: describeLeaf(reach), Guests: reach.Guests,
-		Members: new(a.countNodes(ctx)),
+		Members: a.countNodes(ctx),
 		Tags:    m.Tags, PID: os.Getpid(), Started: a.started, Version: a.cfg.Version,
 		Limits:    api.Limits{Message: api.MaxMessage, Gossip: broadcast.MaxGossip},
 		Listeners: a.hub.Size(), Topics: a.hub.Topics(), Print: a.cfg.Print.String(), Seeds: a.seeds(),

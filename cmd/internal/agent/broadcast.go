@@ -86,7 +86,7 @@ func (n *Node) failures(ctx context.Context, topic string, errs map[string]error
 		case errors.Is(err, broadcast.ErrListedDown):
 			f = explainPeerText(api.CodeNodeFailed, err.Error(), api.Advice{}, err)
 		case api.IsTarget(name):
-			// Use CodeNoReply, because older clients take any other code to mean that a node is down.
+			// Use CodeNoReply, because the other codes would suggest that the node is down.
 			f = explainPeerText(api.CodeNoReply, err.Error(), api.Advice{}, err)
 		}
 		all[name] = failureOf(f, outcomeOf(err))

@@ -58,7 +58,7 @@ func (n *Node) reportOf(ctx context.Context, node string) (doctor.View, error) {
 	view, err := n.examiner.Report(ctx, node)
 	switch {
 	case errors.Is(err, status.ErrUnsupported):
-		return view, api.NewFault(api.CodeNoService, "", display.Word(node)+` does not send status reports: it runs an older version of Parley, or only package cluster; for an agent, run "parley info" on its machine`, err)
+		return view, api.NewFault(api.CodeNoService, "", display.Word(node)+` does not send status reports: it is a Go program that does not use package parley`, err)
 	case err != nil:
 		return view, fault(ctx, senderOf(n.Cluster), "status query", api.SendOptions{Node: node}, err)
 	}
@@ -93,7 +93,7 @@ func (n *Node) RoundTrip(ctx context.Context, between api.Pair) (status.Link, er
 	}
 	switch {
 	case errors.Is(err, status.ErrUnsupported):
-		err = api.NewFault(api.CodeNoService, "", fmt.Sprintf(`%s and %s run an older version of Parley, which does not record round-trip times; use "parley ping" there`, q.Peer, from), err)
+		err = api.NewFault(api.CodeNoService, "", fmt.Sprintf(`%s and %s do not report round-trip times, because they are Go programs that do not use package parley`, q.Peer, from), err)
 	case err != nil:
 		err = fault(ctx, senderOf(n.Cluster), "status query", api.SendOptions{Node: from}, err)
 	case len(answer.Links) == 0:

@@ -167,9 +167,8 @@ func (n *Node) listenedAt(ctx context.Context, nodes []string, miss api.Miss) []
 	return slices.Compact(slices.Sorted(slices.Values(slices.Concat(replies...))))
 }
 
-// queryTopics returns a node's reply to a topics query, or nil. Older agents and services that embed Parley count
-// each query as a message without a listener, which can trigger alerts, so they are not asked again for
-// unsupportedQueryTTL.
+// queryTopics returns a node's reply to a topics query, or nil. Services that embed Parley count each query as a
+// message without a listener, which can trigger alerts, so they are not asked again for unsupportedQueryTTL.
 func (n *Node) queryTopics(ctx context.Context, node string, body []byte) []byte {
 	peer, err := n.Cluster.Lookup(node, unicast.ServiceRep)
 	if err != nil {

@@ -76,7 +76,7 @@ func revocationWarnings(lists rekey.Revocations, nodes []api.NodeKeys) (warnings
 	}
 	const risk = `; if an entry is missing from the "revoked" file there, the revoked node can get the keys`
 	if len(lists.Unreported) > 0 {
-		warnings = append(warnings, "the revocation list of "+strings.Join(lists.Unreported, ", ")+" is unknown, because older releases do not report it"+risk)
+		warnings = append(warnings, "the revocation list of "+strings.Join(lists.Unreported, ", ")+" is unknown, because it was not reported"+risk)
 	}
 	if slices.ContainsFunc(nodes, func(n api.NodeKeys) bool { return n.Status != string(cluster.Alive) }) {
 		warnings = append(warnings, `nodes that are down have not reported their revocation lists; run "parley doctor" when they are back`)

@@ -21,12 +21,12 @@ import (
 // receiver: pushes, and messages stored in the outbox.
 //
 // The request is "KIND TOPIC". The reply is "yes", or "no" followed by similar topics, each preceded by a zero byte.
-// Any other reply, or an error, means that the answer is unknown: older agents and services that embed Parley do not
-// support the query.
+// Any other reply, or an error, means that the answer is unknown: services that embed Parley do not support
+// the query.
 const queryTopic = protocol.TopicListener
 
 // groupQueryTopic is the listener query for a message to a group. The request has a zero byte and the group's name
-// appended. A separate topic makes older agents reject the query instead of answering for the whole node.
+// appended.
 const groupQueryTopic = protocol.TopicListenerGroup
 
 func queryFor(group string) string {

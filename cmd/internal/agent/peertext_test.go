@@ -7,7 +7,7 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/agent/hub"
 )
 
-// Nodes of older releases also match these error texts.
+// Nodes of other versions also match these error texts.
 func TestHubErrorTextsAreRecognized(t *testing.T) {
 	if !peerCouldNotStart(errors.New(hub.NotStartedText + "why")) {
 		t.Errorf("peerCouldNotStart does not recognize %q", hub.NotStartedText)

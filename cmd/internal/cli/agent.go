@@ -74,7 +74,7 @@ $ parley agent --name web --http 127.0.0.1:8080 &
 $ parley agent --name worker --data-dir data --print off --ready-file worker.ready &
 $ parley agent --bind 0.0.0.0:7946 --identity node3 --retry-join 10.0.0.5:7946 # until Ctrl-C`,
 		CommonFlags: []string{"name", "join", "retry-join", "bind", "advertise", "data-dir", "identity", "tag", "config"},
-		Headings:    []string{"Messages", "Cluster", "Network", "Security", "Plain SP", "HTTP", "Process", "Older releases"},
+		Headings:    []string{"Messages", "Cluster", "Network", "Security", "Plain SP", "HTTP", "Process"},
 		Rewrite:     bareLeaf,
 		Options:     command.New[agentOptions],
 	}
@@ -148,8 +148,9 @@ func (o *agentOptions) Flags(f *command.Flags) {
 		Source(&o.keepResultsFrom).Heading("Messages")
 	f.List(&o.outboxAt, "outbox-at", "store group jobs in a shared outbox on `NODES` instead of the local disk: one host, or three or five comma-separated servers that replicate it; set the same value on every agent, including the workers").
 		Heading("Messages")
-	f.Int(&o.repPort, "rep-port", "TCP `PORT` for sends and requests from nodes that run Parley 0.2 or older; 0: any free port").Heading("Older releases")
-	f.Int(&o.pullPort, "pull-port", "TCP `PORT` for pushes from nodes that run Parley 0.2 or older; 0: any free port").Heading("Older releases")
+	// Nodes need only the gossip port, but existing configurations may set these two.
+	f.Int(&o.repPort, "rep-port", "TCP `PORT` for sends and requests; 0: any free port").Hidden()
+	f.Int(&o.pullPort, "pull-port", "TCP `PORT` for pushes; 0: any free port").Hidden()
 	f.String(&o.plain, "plain", "accept unauthenticated messages from nanomsg and NNG programs (see \"parley help addr\"): `on|off` (default: on, or off with an --identity or a key)").Dangerous().
 		OnOff().Choices("on", "off").Heading("Plain SP")
 	f.Int(&o.plainRepPort, "plain-rep-port", "TCP `PORT` for plain requests; 0: any free port").Heading("Plain SP")

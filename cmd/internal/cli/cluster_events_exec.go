@@ -1,7 +1,6 @@
 package cli
 
 import (
-	"cmp"
 	"context"
 	"path/filepath"
 	"strings"
@@ -60,7 +59,7 @@ func (s eventSource) AwaitJoin(ctx context.Context) error {
 		f.name = info.Name
 		if !explained && time.Now().After(explainAt) {
 			explained = true
-			f.call.Notice("waiting until %s is ready: %s", info.Name, display.Line(cmp.Or(info.NotReadyReason, "it is joining or shutting down")))
+			f.call.Notice("waiting until %s is ready: %s", info.Name, display.Line(info.NotReadyReason))
 		}
 	})
 	if err != nil {

@@ -41,7 +41,7 @@ func (o *joinOptions) Run(ctx context.Context, c *command.Invocation) error {
 		if err != nil {
 			return err
 		}
-		info, err := infoWithMembers(ctx, a)
+		info, err := a.Info(ctx)
 		if err != nil {
 			return err
 		}

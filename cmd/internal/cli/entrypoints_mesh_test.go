@@ -17,6 +17,7 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/agent/admin"
 	"github.com/parley-mesh/parley/cmd/internal/cli"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/control/agentconn"
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/control/socket/sockettest"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
@@ -77,7 +78,8 @@ func startMesh(t *testing.T) *mesh {
 	m.listen("b", api.ListenOptions{Topics: []string{"job"}, Groups: []string{"@pair"}})
 	m.listen("c", api.ListenOptions{Topics: []string{"job", "only-c"}, Groups: []string{"@pair"}})
 	for _, topic := range []string{"news", "fails"} {
-		m.answer("b", m.agents["b"].Subscribe(ctx, api.ListenOptions{Topics: []string{topic}, Answer: true}))
+		receiver := m.agents["b"].Receiver()
+		m.answer("b", receiver, receiver.Subscribe(ctx, api.ListenOptions{Topics: []string{topic}, Answer: true}))
 	}
 	testwait.For(t, "a knows the groups and subscriptions", func() bool {
 		pair, _ := m.agents["a"].Groups(ctx, "@pair")
@@ -128,11 +130,12 @@ func (m *mesh) keyOwnedBy(member string) string {
 
 func (m *mesh) listen(node string, opts api.ListenOptions) {
 	opts.Answer, opts.Slots = true, 64
-	m.answer(node, m.agents[node].Listen(m.ctx, opts))
+	receiver := m.agents[node].Receiver()
+	m.answer(node, receiver, receiver.Listen(m.ctx, opts))
 }
 
 // answer records each message that a listener receives. The topic selects the reply.
-func (m *mesh) answer(node string, records iter.Seq2[api.ListenerEvent, error]) {
+func (m *mesh) answer(node string, receiver *agentconn.Receiver, records iter.Seq2[api.ListenerEvent, error]) {
 	m.running.Go(func() {
 		var session string
 		for r, err := range records {
@@ -151,11 +154,11 @@ func (m *mesh) answer(node string, records iter.Seq2[api.ListenerEvent, error]) 
 			switch r.Message.Topic {
 			case "hangs":
 			case "held":
-				m.running.Go(func() { m.answerWhenReleased(node, session, r) })
+				m.running.Go(func() { m.answerWhenReleased(receiver, session, r) })
 			case "fails":
-				_ = m.agents[node].Answer(m.ctx, session, r.Seq, api.Answer{Err: handlerError})
+				_ = receiver.Answer(m.ctx, session, r.Seq, api.Answer{Err: handlerError})
 			default:
-				_ = m.agents[node].Answer(m.ctx, session, r.Seq, api.Answer{Reply: []byte("by " + node)})
+				_ = receiver.Answer(m.ctx, session, r.Seq, api.Answer{Reply: []byte("by " + node)})
 			}
 		}
 	})
@@ -163,10 +166,10 @@ func (m *mesh) answer(node string, records iter.Seq2[api.ListenerEvent, error]) 
 
 func (m *mesh) release(body []byte) { m.released.Store(string(body), true) }
 
-func (m *mesh) answerWhenReleased(node, session string, r api.ListenerEvent) {
+func (m *mesh) answerWhenReleased(receiver *agentconn.Receiver, session string, r api.ListenerEvent) {
 	for await.Sleep(m.ctx, 5*time.Millisecond) {
 		if _, ok := m.released.Load(string(r.Message.Body)); ok {
-			_ = m.agents[node].Answer(m.ctx, session, r.Seq, api.Answer{})
+			_ = receiver.Answer(m.ctx, session, r.Seq, api.Answer{})
 			return
 		}
 	}

@@ -1,7 +1,6 @@
 package cli
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"maps"
@@ -61,7 +60,7 @@ func (o *infoOptions) Run(ctx context.Context, c *command.Invocation) error {
 		return usage("--handlers requires --ready; without --ready, info always shows the handlers")
 	}
 	return o.withAgent(ctx, c, func(ctx context.Context, a *admin.Client) error {
-		info, err := infoWithMembers(ctx, a)
+		info, err := a.Info(ctx)
 		if err != nil {
 			return err
 		}
@@ -81,8 +80,7 @@ func (o *infoOptions) checkReady(ctx context.Context, c *command.Invocation) err
 		case err != nil:
 			return err
 		case info.NotReady:
-			reason := cmp.Or(info.NotReadyReason, `it is joining, shutting down or revoked; see "parley info" for details`)
-			return api.NewFault(api.CodeUnreachable, "", info.Name+" is not ready: "+reason, nil)
+			return api.NewFault(api.CodeUnreachable, "", info.Name+" is not ready: "+info.NotReadyReason, nil)
 		}
 		if err := checkHandlersUp(info); o.handlers && err != nil {
 			return err
@@ -108,21 +106,6 @@ func encryptedText(info api.Info) string {
 		return "the member list only, not messages"
 	}
 	return "no"
-}
-
-// infoWithMembers returns the agent's info, filling in Info.Members if the agent is too old to set it.
-func infoWithMembers(ctx context.Context, a *admin.Client) (api.Info, error) {
-	info, err := a.Info(ctx)
-	if err != nil || info.Members != nil {
-		return info, err
-	}
-	members, err := a.Members(ctx)
-	by := make(map[string]int)
-	for _, m := range members {
-		by[m.Status]++
-	}
-	info.Members = &api.MemberCounts{Alive: by["alive"], Left: by["left"], Failed: by["failed"]}
-	return info, err
 }
 
 func infoRows(info api.Info) [][]cell {
@@ -187,12 +170,12 @@ func infoRows(info api.Info) [][]cell {
 		rows = append(rows, []cell{{"seed", faint}, seedCell(s)})
 	}
 	for _, kv := range [][2]string{
-		{"members", memberSummary(*info.Members)},
+		{"members", memberSummary(info.Members)},
 		{"tags", tagText(info.Tags)},
 		{"encrypted", encryptedText(info)},
 		{"profile", info.Profile},
 		{"listeners", listenersText(info)},
-		{"print", cmp.Or(info.Print, "on")}, // an agent too old to have --print prints everything
+		{"print", info.Print},
 		{"limits", sprintf("message %d bytes, best-effort broadcast %d bytes", info.Limits.Message, info.Limits.Gossip)},
 		{"instance", info.Instance},
 		{"socket", info.Socket},

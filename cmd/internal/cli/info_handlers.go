@@ -59,7 +59,7 @@ func eventHandlerCell(h api.EventHandler) cell {
 
 func checkHandlersUp(info api.Info) error {
 	for _, h := range info.Handlers {
-		if h.Configured && !h.CameUp { // older agents do not set Configured
+		if h.Configured && !h.CameUp {
 			return api.NewFault(api.CodeUnreachable, "", sprintf("%s is not ready: a handler has not started: %s", info.Name, handlerCell(h).text), nil)
 		}
 	}

@@ -3,7 +3,6 @@ package cli
 import (
 	"cmp"
 	"context"
-	"errors"
 	"slices"
 	"strings"
 	"time"
@@ -16,7 +15,6 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/monitor/failing"
 	"github.com/parley-mesh/parley/internal/monitor/replication"
-	"github.com/parley-mesh/parley/internal/text/display"
 	"github.com/parley-mesh/parley/status"
 )
 
@@ -55,14 +53,10 @@ func (o *infoOptions) showNode(ctx context.Context, c *command.Invocation, targe
 // askNode fetches a node's status report. The name must be valid.
 func askNode(ctx context.Context, a *admin.Client, node string) (nodeInfo, error) {
 	view, err := a.Examine(ctx, doctor.Query{Node: node, Report: true})
-	// An older agent rejects the Report field with a usage error.
-	if f, ok := errors.AsType[*api.Fault](err); err != nil && (!ok || f.Code != api.CodeUsage) {
+	if err != nil {
 		return nodeInfo{}, err
 	}
 	info := nodeInfo{Name: node, Answer: view.Reports[node], Replication: view.Replication}
-	if info.Report == nil {
-		return info, api.NewFault(api.CodeNoService, "", `the local agent is too old to show another node; upgrade it, or run "parley info" on `+display.Word(node), nil)
-	}
 	if i := slices.IndexFunc(view.Members, func(m doctor.Member) bool { return m.Name == node }); i >= 0 {
 		info.Addr, info.Tags = view.Members[i].Addr, view.Members[i].Tags
 	}

@@ -12,7 +12,7 @@ import (
 func TestInfoShowsStoreFaults(t *testing.T) {
 	const stats = `{"outbox": {"write_error": "it is damaged", "remedy": "restart"}, "shared_outbox": {"write_error": "EIO"},
 		"inbox": {"disabled": "it was removed", "remedy": "restore it"}}`
-	info := api.Info{Members: new(api.MemberCounts)}
+	var info api.Info
 	if err := json.Unmarshal([]byte(stats), &info.Stats); err != nil {
 		t.Fatal(err)
 	}

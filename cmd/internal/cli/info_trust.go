@@ -9,8 +9,7 @@ import (
 	"github.com/parley-mesh/parley/status"
 )
 
-// certificateLeft is like lifeLeft, but does not highlight a certificate that is being renewed on schedule. t is nil
-// for an older release.
+// certificateLeft is like lifeLeft, but does not highlight a certificate that is being renewed on schedule.
 func certificateLeft(from, until time.Time, t *status.Trust) (text, colour string) {
 	text, colour = lifeLeft(from, until)
 	if t != nil && t.Renews && !t.Overdue && time.Now().Before(until) {

@@ -20,8 +20,7 @@ import (
 
 const nearbyTime = time.Second
 
-// nearby searches for receivers that the user may have meant. The result is empty after a timeout, or if the agent is
-// too old for the call.
+// nearby searches for receivers that the user may have meant. The result is empty after a timeout.
 func nearby(ctx context.Context, m admin.Cluster, miss api.Miss) api.Nearby {
 	ctx, cancel := context.WithTimeout(ctx, nearbyTime)
 	defer cancel()

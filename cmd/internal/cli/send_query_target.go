@@ -19,8 +19,8 @@ import (
 	"github.com/parley-mesh/parley/internal/text/suggest"
 )
 
-// This file determines which nodes "parley request --all" addresses. Besides --to, it supports the syntax of version
-// 0.5, where the first argument is a group, '*' or the body.
+// This file determines which nodes "parley request --all" addresses. Besides --to, it supports a positional form,
+// in which the first argument is a group, '*' or the body.
 
 // cancelTime is how long the user has to cancel a query whose only argument may have been meant as its target.
 const cancelTime = 3 * time.Second

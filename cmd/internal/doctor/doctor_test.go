@@ -357,7 +357,7 @@ var faults = []struct {
 		`WARN store_damaged The outbox of node3 has lost 2 messages .* restart`},
 	{"descriptors", 0, altered(func(r *status.Report) { r.Files = status.Files{Open: 900, Max: 1024} }), `FAIL file_descriptors node3 .* 900 of 1024`},
 	{"versions", 0, altered(func(r *status.Report) { r.Version = "v9.0.0" }), `WARN versions node3 runs a different version .* node3 runs v9.0.0`},
-	{"versions without a commit", 0, altered(func(r *status.Report) { r.Version = "devel" }), // as releases up to 0.4 report it
+	{"versions without a commit", 0, altered(func(r *status.Report) { r.Version = "devel" }),
 		`WARN versions node3 runs a different version .* node3 runs devel`},
 	{"node without reports", 0, func(s *site) { s.up(5); s.check(s.nodes[3].Mail.Reserve("$status", nil)) }, `WARN versions .* node3 runs a Go program`},
 	{"oversized report", 0, altered(func(r *status.Report) { r.Seeds = make([]status.Seed, 100) }), `WARN no_report node3 .* 100 entries`},

@@ -16,7 +16,8 @@ import (
 
 const grace = time.Second
 
-// Client implements api.Agent by making HTTP requests to an agent's control socket. It is safe for concurrent use.
+// Client makes the calls of api.Agent as HTTP requests to an agent's control socket, except those of listeners, which
+// need a [Receiver]. It is safe for concurrent use.
 type Client struct {
 	// Grace is how long a call waits beyond its deadline for the agent to report the outcome. It must not change
 	// after the first call.
@@ -55,8 +56,6 @@ func New(path string) *Client {
 	}}
 	return c
 }
-
-var _ api.Agent = (*Client)(nil)
 
 func (c *Client) Path() string { return c.path() }
 
@@ -152,10 +151,6 @@ func (c *Client) Offer(ctx context.Context, o api.Offer) iter.Seq2[api.Provider,
 
 func (c *Client) Groups(ctx context.Context, group string) ([]api.GroupMember, error) {
 	return PostJSON[[]api.GroupMember](ctx, c, api.PathGroups, group)
-}
-
-func (c *Client) Subscribe(ctx context.Context, opts api.ListenOptions) iter.Seq2[api.ListenerEvent, error] {
-	return c.events(ctx, api.PathSubscribe, opts)
 }
 
 func (c *Client) Recipients(ctx context.Context, to api.SendOptions) (r api.Recipients, err error) {

@@ -43,8 +43,8 @@ type Wording struct {
 	IsCommand  bool
 }
 
-// CommandLine is the Wording of Fault.Message. The control socket uses it, because commands of older releases print
-// the message unchanged.
+// CommandLine is the Wording of Fault.Message. The control socket uses it, because commands print the message
+// unchanged.
 var CommandLine = Wording{
 	Option:     func(o Option) string { return "--" + o.longName() },
 	Command:    func(c Command) string { return `"parley ` + string(c) + `"` },

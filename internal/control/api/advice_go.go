@@ -5,8 +5,7 @@ import "strings"
 // LanguageGo selects the wording of [GoClient], in a session's hello or in HeaderLanguage.
 const LanguageGo = "go"
 
-// HeaderLanguage is the HTTP header that asks the agent to word faults for a client library. Agents up to release 0.4
-// ignore it.
+// HeaderLanguage is the HTTP header that asks the agent to word faults for a client library.
 const HeaderLanguage = "Parley-Language"
 
 var (

@@ -9,7 +9,7 @@ import (
 type Answer struct {
 	Verdict Verdict
 	Reply   []byte // the reply to a request, or the result of a stored job
-	Err     string // why the message was not handled; optional only for Finished, Skipped and Deferred
+	Err     string // why the message was not handled; optional only for Finished and Deferred
 
 	// ExitCode is set, together with Err, if a handler command failed a request. Reply is then the command's output.
 	ExitCode int
@@ -40,18 +40,14 @@ const (
 	// Declined is like Returned, but the listener also wants no further messages; see SeqDrain.
 	Declined
 
-	// Skipped means that a subscriber leaves the message to another of its subscriptions. Only commands of older
-	// releases send it.
-	Skipped
-
 	// Deferred means that a subscriber has buffered the message for a client that may reconnect. It is never sent
 	// over the socket.
 	Deferred
 )
 
-// verdictFlags holds the name of the boolean that encodes each verdict in a frame or URL query.
+// verdictFlags holds the name of the boolean that encodes each verdict in a frame.
 var verdictFlags = [...]string{
-	Never: "never", NotNow: "not_now", NotStarted: "not_started", Returned: "returned", Declined: "declined", Skipped: "skipped", Deferred: "",
+	Never: "never", NotNow: "not_now", NotStarted: "not_started", Returned: "returned", Declined: "declined", Deferred: "",
 }
 
 func (v Verdict) Flag() string { return verdictFlags[v] }

@@ -36,7 +36,7 @@ type Sender interface {
 	Ping(ctx context.Context, to SendOptions) (Pong, error)
 }
 
-// Agent is the API of a running agent. agent.Agent implements it, and agentconn.Client forwards it over the control
+// Agent is the API of a running agent. agent.Agent implements it, and package agentconn forwards it over the control
 // socket. Its sequences finish without an error when ctx is canceled, and with an error when the agent stops. The
 // caller must eventually cancel ctx.
 type Agent interface {
@@ -70,7 +70,7 @@ type Agent interface {
 	Subscribe(ctx context.Context, opts ListenOptions) iter.Seq2[ListenerEvent, error]
 	// Answer acknowledges or fails message seq of a listener.
 	Answer(ctx context.Context, listenerID string, seq uint64, a Answer) error
-	// Report changes the slots and the state of a listener whose first event has Reports set.
+	// Report changes the slots and the state of a listener.
 	Report(ctx context.Context, listenerID string, r ListenerReport) error
 
 	// Providers yields all nodes that offer service, this one included, now and after each change.

@@ -7,7 +7,7 @@ import (
 )
 
 // OutboxContents counts what an agent's outboxes still hold, and what would be lost with its disk. It is the response
-// to PathLeave; an older agent sends no fields.
+// to PathLeave.
 type OutboxContents struct {
 	Waiting  uint64 `json:"waiting,omitempty"` // includes running jobs
 	Delayed  uint64 `json:"delayed,omitempty"`

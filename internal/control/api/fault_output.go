@@ -8,8 +8,7 @@ import (
 // MaxFaultWithOutput is the maximum size of a FaultWithOutput in JSON, where escaping can turn one byte into six.
 const MaxFaultWithOutput = MaxJSON + 6*MaxMessage
 
-// FaultWithOutput is the JSON form of a [Fault] that includes its Output. Commands of earlier releases cannot read a
-// fault that large, so the control socket sends it only for a call with [HeaderOutput].
+// FaultWithOutput is the JSON form of a [Fault] that includes its Output.
 type FaultWithOutput struct {
 	faultFields
 	Body   *string `json:"body,omitempty"`
@@ -20,7 +19,7 @@ type FaultWithOutput struct {
 type faultFields Fault
 
 // maxCause limits the length of a Cause in JSON. A longer one is omitted, because Message and Reason already contain
-// it, and a third copy could exceed the size limit of older clients.
+// it, and a third copy could exceed MaxJSON.
 const maxCause = 256
 
 func (f *Fault) fields() faultFields {

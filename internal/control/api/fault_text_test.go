@@ -49,7 +49,7 @@ func TestFaultRendersItsAdvice(t *testing.T) {
 		{quoting.WithoutSuggestion(), start + "; use --wait", start},
 		{quoting.WithAdvice(Advise("other")), start + " (did you mean a?); other", start + " (did you mean a?)"},
 		{NewFault(CodeUsage, "", "whole", nil).Prefixed("first: "), "first: whole", ""},
-		{Stopping(Unknown, nil), "the agent is shutting down (UNKNOWN)" + wiretext.RestartAdvice, "the agent is shutting down (UNKNOWN)"},
+		{Stopping(Unknown, nil), `the agent is shutting down (UNKNOWN); restart it with "parley agent"`, "the agent is shutting down (UNKNOWN)"},
 	} {
 		if c.fault.Message != c.message || c.fault.Reason != c.reason {
 			t.Errorf("got %q with the reason %q, want %q and %q", c.fault.Message, c.fault.Reason, c.message, c.reason)
@@ -61,21 +61,7 @@ func TestFaultRendersItsAdvice(t *testing.T) {
 	}
 }
 
-func TestFaultsFromOlderAgentsAreParsedIntoFields(t *testing.T) {
-	for _, c := range []struct {
-		json, why, advice string
-		isDenied          bool
-	}{
-		{`{"code":"timeout","outcome":"UNKNOWN","message":"send to n failed (UNKNOWN): a; b; c","reason":"send to n failed (UNKNOWN): a; b"}`, "a; b", "c", false},
-		{`{"code":"agent_unreachable","outcome":"UNKNOWN","message":"the agent is shutting down (UNKNOWN); restart it with \"parley agent\""}`,
-			"the agent is shutting down", `restart it with "parley agent"`, false},
-		{`{"code":"refused","message":"its policy does not allow this node to send that"}`, wiretext.Forbidden, "", true},
-		{`{"code":"handler_failed","message":"its policy does not allow this node to send that"}`, wiretext.Forbidden, "", false},
-	} {
-		if f := decodeFault(t, c.json); f.Why() != c.why || f.Advice != c.advice || f.Denied != c.isDenied {
-			t.Errorf("%s: got %#v, want the cause %q and the advice %q", c.json, f, c.why, c.advice)
-		}
-	}
+func TestFaultTextIsParsedIntoFields(t *testing.T) {
 	if longest, ok := TimeToLeave(decodeFault(t, encodeFault(t, StillLeaving(time.Minute, nil)))); !ok || longest != time.Minute {
 		t.Errorf("TimeToLeave returned %v, %v; want 1m, true", longest, ok)
 	}
@@ -85,7 +71,6 @@ func TestFaultsFromOlderAgentsAreParsedIntoFields(t *testing.T) {
 	}
 }
 
-// The CLI of release 0.4 reads at most MaxJSON bytes of a fault.
 func TestLongestHandlerErrorFitsInAFault(t *testing.T) {
 	cause := strings.Repeat("\x01", codec.MaxText)
 	text := encodeFault(t, Failed(CodeHandlerFailed, HandlerFailed, "send", cause, Advise("see the log"), nil))
@@ -94,17 +79,15 @@ func TestLongestHandlerErrorFitsInAFault(t *testing.T) {
 	}
 }
 
-// Rendering a decoded fault again must not change the message of an agent that sends only text.
+// Rendering a decoded fault again must not change a message that has no advice.
 func FuzzFaultText(f *testing.F) {
 	fuzzing.Add(f, "send failed (UNKNOWN): a (did you mean b?); c", "send failed (UNKNOWN): a (did you mean b?)", "c", "did you mean b?")
-	fuzzing.Add(f, "gone (UNKNOWN)"+wiretext.RestartAdvice, "", "", "")
-	fuzzing.Add(f, wiretext.RestartAdvice, "", "", "")
 	fuzzing.Add(f, wiretext.StillLeaving+"3s", "", "", "")
 	f.Fuzz(func(t *testing.T, message, reason, advice, suggestion string) {
 		_ = decodeFault(t, encodeFault(t, &Fault{Outcome: Unknown, Message: message, Reason: reason, Advice: advice, Suggestion: suggestion})).Why()
-		old := decodeFault(t, encodeFault(t, &Fault{Outcome: Unknown, Message: message, Reason: reason}))
-		if again := old.In(CommandLine); again.Message != old.Message {
-			t.Errorf("%q became %q", old.Message, again.Message)
+		plain := decodeFault(t, encodeFault(t, &Fault{Outcome: Unknown, Message: message, Reason: reason}))
+		if again := plain.In(CommandLine); again.Message != plain.Message {
+			t.Errorf("%q became %q", plain.Message, again.Message)
 		}
 	})
 }

@@ -18,9 +18,9 @@ type Info struct {
 	Encrypted bool              `json:"encrypted"` // gossip is encrypted
 	Identity  *Identity         `json:"identity,omitempty"`
 	Insecure  bool              `json:"insecure,omitempty"` // reachable from other machines without authentication
-	Members   *MemberCounts     `json:"members,omitempty"`  // nil from an older agent
-	Leaf      *Leaf             `json:"leaf,omitempty"`     // nil for a member
-	Guests    int               `json:"guests,omitempty"`   // leaves for which this node is a home
+	Members   MemberCounts      `json:"members"`
+	Leaf      *Leaf             `json:"leaf,omitempty"`   // nil for a member
+	Guests    int               `json:"guests,omitempty"` // leaves for which this node is a home
 	Tags      map[string]string `json:"tags"`
 	PID       int               `json:"pid"`
 	Started   time.Time         `json:"started"`
@@ -48,7 +48,7 @@ type Info struct {
 
 	EventHandlers []EventHandler `json:"event_handlers,omitempty"`
 
-	// NotReadyReason explains NotReady. Agents of earlier releases omit it.
+	// NotReadyReason explains NotReady.
 	NotReadyReason string `json:"not_ready_reason,omitempty"`
 
 	// Restricted means that the caller has access only through the socket's Unix group. The response then omits command

@@ -31,7 +31,7 @@ type ListenOptions struct {
 	// a ListenerReport instead.
 	Timeout time.Duration
 
-	// These fields let a listener keep its stored jobs across a reconnect. They require Answer and a session.
+	// These fields let a listener keep its stored jobs across a reconnect. They require Answer.
 	Resume string   // a secret that identifies the listener when it reconnects
 	Held   []string // IDs of the jobs that the client still has; non-nil if it is reconnecting
 	// ReturnTime is how long the listener's jobs wait for it to reconnect. They do not wait if the client canceled the
@@ -53,17 +53,16 @@ type ListenOptions struct {
 var ErrListenerCancelled = errors.New("the client canceled the listener")
 
 // ListenerEvent is one item in the stream of a listener or subscriber: a message, or a notice such as a cancellation.
-// It is sent as a JSON line over HTTP, and as a frame in a session.
+// A session sends it as a frame.
 type ListenerEvent struct {
-	Type       string   `json:"type"`              // attached, message, cancel, lagged, end
-	ListenerID string   `json:"session,omitempty"` // attached: identifies the listener in Answer
-	Agent      string   `json:"agent,omitempty"`   // attached: the node's name
-	Warning    string   `json:"warning,omitempty"` // attached: a publisher has not confirmed the subscription
-	Reports    bool     `json:"reports,omitempty"` // attached: the agent supports ListenerReport and the verdict Returned
-	Reason     string   `json:"reason,omitempty"`  // cancel: why the work must stop immediately; empty if the sender merely gave up
-	Seq        uint64   `json:"seq,omitempty"`     // identifies the message in Answer
-	Message    *Message `json:"message,omitempty"`
-	Lost       int      `json:"lost,omitempty"` // lagged: messages this listener missed
+	Type       string // attached, message, cancel, lagged, end
+	ListenerID string // attached: identifies the listener in Answer
+	Agent      string // attached: the node's name
+	Warning    string // attached: a publisher has not confirmed the subscription
+	Reason     string // cancel: why the work must stop immediately; empty if the sender merely gave up
+	Seq        uint64 // identifies the message in Answer
+	Message    *Message
+	Lost       int // lagged: messages this listener missed
 }
 
 const (
@@ -99,7 +98,7 @@ type Message struct {
 
 	// These fields are set only for a stored message.
 	JobID       string `json:"job_id,omitempty"`       // the ID that the producer received; empty if unknown
-	Attempt     int    `json:"attempt,omitempty"`      // starts at 1; 0 if the sender runs an older release
+	Attempt     int    `json:"attempt,omitempty"`      // starts at 1; 0 if the sender does not report it
 	WantsResult bool   `json:"wants_result,omitempty"` // the sender stores the reply
 }
 

@@ -47,7 +47,7 @@ type Option struct {
 	field  func(*SendOptions) any
 
 	// An empty or zero value normally counts as an omitted option. These fields define the exceptions for each Syntax.
-	// They must stay compatible with earlier releases. docs/reference/delivery.md summarizes them for users.
+	// Scripts depend on them. docs/reference/delivery.md summarizes them for users.
 	rejectEmpty Syntax        // where an empty value is an error
 	rejectZero  Syntax        // where a zero number or duration is an error
 	zeroMeans   time.Duration // replaces a zero duration that is not rejected
@@ -65,7 +65,7 @@ var (
 var (
 	OptionTopic   = Option{Name: ParamTopic}
 	OptionTimeout = Option{Name: ParamTimeout}
-	OptionSlots   = Option{Name: ParamSlots, long: "parallel"}
+	OptionSlots   = Option{Name: "slots", long: "parallel"}
 
 	OptionWait     = Option{Name: "wait", public: direct, local: allKinds, field: func(t *SendOptions) any { return &t.Wait }}
 	OptionReliable = Option{Name: "reliable", public: []string{KindBroadcast}, field: func(t *SendOptions) any { return &t.Reliable }}
@@ -112,7 +112,7 @@ var (
 )
 
 // options lists the options of SendOptions, for use by all entry points. SendOptions.CheckOptions decides which can be
-// combined. An agent rejects unknown options, but agents up to release 0.3 ignore them at their control socket.
+// combined. An agent rejects unknown options.
 var options = []Option{
 	OptionWait, OptionTTL, OptionKey, OptionOwner, OptionReliable, OptionAlive, OptionForce, OptionAcked, optionIdempotent, optionOnce,
 	OptionResult, OptionDelay, OptionAt, OptionAttempts,

@@ -11,7 +11,7 @@ import (
 type JobOptions struct {
 	KeepResult bool          // keep the handler's reply
 	Delay      time.Duration // start after this delay
-	At         string        // start time for humantime.ParseTime; older releases accept only RFC 3339
+	At         string        // start time for humantime.ParseTime
 	Attempts   int           // failures after which the job becomes a dead letter; 0 uses the agent's setting
 }
 

@@ -13,7 +13,7 @@ import (
 // This file recovers structured fields from the message text of other processes during JSON decoding. Package wiretext
 // defines the phrases.
 
-// UnmarshalJSON also fills in the fields that an older agent sends only as text.
+// UnmarshalJSON also fills in the fields that an agent sends only as part of Message.
 func (f *Fault) UnmarshalJSON(data []byte) error {
 	err := json.Unmarshal(data, (*faultFields)(f))
 	f.parseText()
@@ -21,7 +21,6 @@ func (f *Fault) UnmarshalJSON(data []byte) error {
 }
 
 func (f *Fault) parseText() {
-	f.Denied = f.Denied || reportsDenial(f.Code, f.Message)
 	f.OnlyOutputFailed = f.Outcome == HandlerFailed && f.ExitCode == 0 && strings.Contains(f.Message, wiretext.OnlyOutputFailed)
 	if longest, ok := strings.CutPrefix(f.Message, wiretext.StillLeaving); ok {
 		f.leaveWithin, _ = time.ParseDuration(longest)
@@ -35,13 +34,7 @@ func (f *Fault) parseText() {
 // parseStatement finds the start of the suggestion and the advice in Message, so that the fault can be rendered again.
 func (f *Fault) parseStatement() {
 	if f.Advice == "" && f.Suggestion == "" {
-		if advice, ok := strings.CutPrefix(f.Message, f.Reason+"; "); ok && f.Reason != "" {
-			f.Advice = advice
-		} else if cause, ok := strings.CutSuffix(f.Message, wiretext.RestartAdvice); ok && cause != "" {
-			f.Advice = restartAdvice.String()
-		} else {
-			return
-		}
+		return
 	}
 	var ok bool
 	if f.statement, ok = strings.CutSuffix(f.Message, nextStep(f.Suggestion, f.Advice)); !ok {
@@ -55,28 +48,6 @@ func (f *Fault) parseCause() {
 	} else if before, after, ok := strings.Cut(f.opening(), " ("+f.Outcome+")"); ok {
 		f.Cause = before + after
 	}
-}
-
-func (f *Failure) UnmarshalJSON(data []byte) error {
-	type fields Failure
-	err := json.Unmarshal(data, (*fields)(f))
-	f.Denied = f.Denied || reportsDenial(f.Code, f.Error)
-	return err
-}
-
-// reportsDenial reports whether text describes a policy denial. It checks the code first, because with other codes
-// the text may come from a handler.
-func reportsDenial(code Code, text string) bool {
-	switch code {
-	case CodeRefused:
-		return strings.Contains(text, wiretext.Forbidden) || strings.Contains(text, wiretext.GroupReserved) ||
-			strings.Contains(text, wiretext.JobForbidden)
-	case CodeEmptyGroup:
-		return strings.Contains(text, wiretext.MemberExcluded)
-	case CodeNoListener:
-		return strings.Contains(text, wiretext.SubscribersExcluded)
-	}
-	return false
 }
 
 // deniedAttempt matches a policy denial in Job.Why. The denial must follow the first colon, as in "MEMBER: DENIAL", so

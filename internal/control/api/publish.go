@@ -5,7 +5,6 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 	"github.com/parley-mesh/parley/internal/text/display"
 )
 
@@ -95,7 +94,7 @@ func (p Published) whyNoReceivers() (why string, next Advice) {
 	case len(p.Lacking) > 0:
 		return "its subscribers are unknown, because " + display.Some(p.Lacking) + " did not respond", Advise("run %s", Command("doctor"))
 	case len(p.Denied) > 0:
-		return wiretext.SubscribersExcluded, Advise(`add a "subscribe" line to the "policy" file, or to the published policy`)
+		return "this node's policy excludes its subscribers", Advise(`add a "subscribe" line to the "policy" file, or to the published policy`)
 	case p.suggestion() != "":
 		return "it has no subscribers", Advice{}
 	}

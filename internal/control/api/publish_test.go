@@ -27,7 +27,7 @@ func TestRequiredSubscriberIsMissing(t *testing.T) {
 }
 
 func TestAckedPublishWithSubscribersDown(t *testing.T) {
-	down := Published{Down: []string{"b"}, Complete: true} // as an older agent reports it
+	down := Published{Down: []string{"b"}, Complete: true}
 	for keep, outcome := range map[bool]string{false: NotDelivered, true: Unknown} {
 		f, ok := errors.AsType[*Fault](down.check(SendOptions{Acked: true, Keep: keep}))
 		if !ok || f.Code != CodePartial || f.Outcome != outcome || !strings.Contains(f.Message, "listed as failed: b") {

@@ -173,9 +173,6 @@ func (q Query) watcher(id string, deliver func(context.Context, Delivery) (Resul
 			poll := Delivery{Kind: KindRequest, SendOptions: SendOptions{Node: node, Topic: protocol.TopicQuery, Wait: q.Wait}, Body: []byte(id)}
 			state, err := queries.AwaitFinished(ctx, q.Timeout, func(ctx context.Context) ([]byte, error) {
 				r, err := deliver(ctx, poll)
-				if f, ok := errors.AsType[*Fault](err); ok && f.Code == CodeUsage { // an older agent rejects every reserved topic
-					err = errors.New("the local agent runs an older version of Parley, which cannot ask")
-				}
 				return r.Reply, err
 			})
 			if err == nil {

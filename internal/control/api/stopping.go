@@ -7,7 +7,6 @@ import (
 	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 )
 
-// restartAdvice renders to the same text as wiretext.RestartAdvice.
 var restartAdvice = Advise("restart it with %s", Command("agent"))
 
 // Stopping returns the fault for a call to an agent that is shutting down. outcome is the outcome of the call's

@@ -14,7 +14,7 @@ type Identity struct {
 	Tags   map[string]string `json:"tags,omitempty"` // certified tags
 	Keys   []string          `json:"keys"`           // IDs of the gossip keys, the active one first
 
-	Trust   *Trust   `json:"trust,omitempty"`   // nil if the agent runs an earlier release
+	Trust   *Trust   `json:"trust,omitempty"`
 	Refusal *Refusal `json:"refusal,omitempty"` // the latest rejection; cleared when a peer accepts the certificate
 }
 

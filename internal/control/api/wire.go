@@ -21,11 +21,7 @@ const (
 	PathRecipients  = "/v1/recipients"
 	PathAudience    = "/v1/audience"
 	PathPublish     = "/v1/publish"
-	PathSubscribe   = "/v1/subscribe"
 	PathEvents      = "/v1/events"
-	PathListen      = "/v1/listen"
-	PathWatch       = "/v1/watch"
-	PathEnter       = "/v1/enter"
 	PathProviders   = "/v1/providers"
 	PathLookup      = "/v1/lookup"
 	PathOffer       = "/v1/offer"
@@ -43,16 +39,15 @@ const (
 	// PathSession responds with 101 and UpgradeSession. The client may send frames immediately after the request.
 	PathSession = "/v1/session"
 
-	// PathBroadcastTo is a separate path, because an older agent would ignore ParamTo and send to all nodes.
+	// PathBroadcastTo broadcasts to the group in ParamTo.
 	PathBroadcastTo = PathBroadcast + "/group"
 
-	// PathJobs stores a message with JobOptions, which an older agent would ignore at PathOutbox. PathJobs/ID
-	// addresses one job.
+	// PathJobs stores a message with JobOptions. PathJobs/ID addresses one job.
 	PathJobs = "/v1/jobs"
 
 	PathOutboxCounts = PathOutbox + "/counts"
 
-	// A trace with an owner has separate paths, because an older agent would ignore the owner.
+	// These paths trace a message that has an owner.
 	PathTraceOwner  = PathTrace + "/owner"
 	PathDryRunOwner = PathDryRun + "/owner"
 
@@ -82,10 +77,6 @@ const (
 	ParamTimeout  = "timeout"
 	ParamTo       = "to"
 	ParamHeader   = "header"
-	ParamAnswer   = "answer"
-	ParamSlots    = "slots"
-	ParamLimit    = "limit"
-	ParamError    = "error"
 	ParamService  = "service"
 	ParamEndpoint = "endpoint"
 	ParamShared   = "shared"
@@ -95,13 +86,12 @@ const (
 	ParamWatch    = "watch"
 	ParamDead     = "dead"
 	ParamGroup    = "group"
-	ParamPaused   = "paused"
 )
 
 const (
 	HeaderNode    = "Parley-Node"     // the peer of a stream, or the chosen member of a group
 	HeaderRemote  = "Parley-Remote"   // the address at the other end of a dialed connection
-	HeaderOutput  = "Parley-Output"   // in a request: the caller can read a FaultWithOutput
+	HeaderOutput  = "Parley-Output"   // in a request: an agent of 7218594 sends a FaultWithOutput only if this is set
 	HeaderShortID = "Parley-Short-Id" // in a request: the caller accepts a job ID such as depot/1, which is not unique
 	HeaderFault   = "Parley-Fault"    // in the trailer: a Fault, as JSON in quotes
 )

@@ -21,7 +21,7 @@ const (
 	notSpliced = -1
 )
 
-// HeaderReceipts marks a request from a process that sends receipts. Older releases neither send nor read receipts.
+// HeaderReceipts must be set in a request for descriptors, because an agent of 7218594 reads no receipts without it.
 const HeaderReceipts = "Parley-Receipts"
 
 // ErrNoDescriptor means that bytes arrived without their descriptor, as through a socket that ssh forwards.

@@ -224,7 +224,7 @@ func listenUnix(path string) (net.Listener, error) {
 	case !isSocket(info):
 		return nil, fmt.Errorf("control socket: %s exists and is not a socket; remove it, or choose another --socket", path)
 	case Live(path):
-		return nil, &LiveError{Path: path, Detail: " (another program, or an older version)"}
+		return nil, &LiveError{Path: path, Detail: " (another program)"}
 	default:
 		if err := os.Remove(path); err != nil {
 			return nil, fmt.Errorf("stale control socket: %w", err)

@@ -1,7 +1,6 @@
 package admin_test
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -69,8 +68,6 @@ func TestCallsCrossTheSocket(t *testing.T) {
 		{"outbox show", func() (any, error) { return c.OutboxShow(ctx, "n2/7") }, api.OutboxEntry{ID: "n2/7", Content: []byte{0, 255}}, "outbox show n2/7"},
 		{"outbox remove", func() (any, error) { return c.OutboxRemove(ctx, "n2/7") }, api.OutboxEntry{ID: "n2/7", MaybeHandled: true}, "outbox remove n2/7"},
 		{"outbox retry", func() (any, error) { return c.OutboxRetry(ctx, "n2/7") }, "n2/9", "outbox retry n2/7"},
-		{"answer", func() (any, error) { return nil, c.Answer(ctx, "s/1", 9, api.Answer{Reply: []byte("r")}) }, nil, `answer s/1 9 "r" ""`},
-		{"answer failed", func() (any, error) { return nil, c.Answer(ctx, "s1", 9, api.Answer{Err: "no"}) }, nil, `answer s1 9 "" "no"`},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			a.Asked, a.Body, a.Time = "", nil, 0
@@ -206,35 +203,28 @@ func TestStreams(t *testing.T) {
 		}
 	})
 	t.Run("the agent sends a final fault", func(t *testing.T) {
-		records := []api.ListenerEvent{
-			{Type: api.ListenerAttached, ListenerID: "s"},
-			{Type: api.ListenerMessage, Seq: 1, Message: &api.Message{From: "n2", Body: bytes.Repeat([]byte{0xff}, 300_000)}},
-		}
-		a := &apitest.Scripted{ListenerEvents: records, Err: stopping}
-		c := serve(t, a)
-		var got []api.ListenerEvent
+		events := []api.Event{{Type: "joined", Member: &api.Member{Name: strings.Repeat("n", 300_000)}}, {Type: "lagged", Lost: 3}}
+		c := serve(t, &apitest.Scripted{EventList: events, Err: stopping})
+		var got []api.Event
 		var last error
-		for r, err := range c.Listen(t.Context(), api.ListenOptions{Topics: []string{"a", "b.*"}, Answer: true, Slots: 3, Limit: 5, Watch: true}) {
+		for e, err := range c.Events(t.Context()) {
 			if err != nil {
 				last = err
 				continue
 			}
-			got = append(got, r)
+			got = append(got, e)
 		}
-		if !reflect.DeepEqual(got, records) {
-			t.Errorf("got %d records, want the 2 scripted records unchanged", len(got))
+		if !reflect.DeepEqual(got, events) {
+			t.Errorf("got %d events, want the 2 scripted events unchanged", len(got))
 		}
 		if last == nil || last.Error() != "stopping" {
 			t.Errorf("got last error %v, want stopping", last)
-		}
-		if want := "listen {Topics:[a b.*] Answer:true Slots:3 Paused:false Limit:5 Watch:true Groups:[] Timeout:0s Resume: Held:[] ReturnTime:0s Process:<nil> Sink:<nil>}"; a.Asked != want {
-			t.Errorf("asked %s, want %s", a.Asked, want)
 		}
 	})
 	t.Run("the agent fails before the first line", func(t *testing.T) {
 		c := serve(t, &apitest.Scripted{Err: stopping})
 		n := 0
-		for _, err := range c.Listen(t.Context(), api.ListenOptions{}) {
+		for _, err := range c.Events(t.Context()) {
 			n++
 			var f *api.Fault
 			if !errors.As(err, &f) || f.Message != "stopping" {
@@ -271,23 +261,21 @@ func TestStreams(t *testing.T) {
 	})
 	t.Run("the agent closes the stream without a fault", func(t *testing.T) {
 		c := serve(t, &apitest.Scripted{})
-		n := 0
-		for _, err := range c.Listen(t.Context(), api.ListenOptions{}) {
-			n++
-			var f *api.Fault
-			if !errors.As(err, &f) || f.Code != api.CodeUnreachable {
-				t.Errorf("got %v, want CodeUnreachable", err)
-			}
+		progress, last := c.Drain(t.Context(), time.Second)
+		if last != nil {
+			t.Fatal(last)
 		}
-		if n != 1 {
-			t.Errorf("got %d errors, want 1", n)
+		for _, last = range progress {
+		}
+		if f, ok := errors.AsType[*api.Fault](last); !ok || f.Code != api.CodeUnreachable {
+			t.Errorf("got %v, want CodeUnreachable", last)
 		}
 	})
 }
 
 func TestBadCalls(t *testing.T) {
 	c := serve(t, &apitest.Scripted{})
-	for _, path := range []string{"/v1/nothing", api.PathSend + "x", api.PathListen + "/s/notanumber"} {
+	for _, path := range []string{"/v1/nothing", api.PathSend + "x"} {
 		err := c.Call(t.Context(), "", "POST", path, nil, nil, nil)
 		var f *api.Fault
 		if !errors.As(err, &f) || f.Code != api.CodeUsage {

@@ -22,7 +22,7 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
-// certified is a fake agent that has an identity but no identity feed.
+// certified is a fake agent that has an identity.
 type certified struct {
 	*registry
 	dir string
@@ -111,14 +111,6 @@ func TestDirectoryGetsRevocationsFromItsAgent(t *testing.T) {
 	if !identity.HasPublished(id.Published(), lists[2]) {
 		t.Error("the gate opened without the latest revocation list")
 	}
-}
-
-func TestDirectoryWorksWithoutAFeed(t *testing.T) {
-	t.Parallel()
-	agent, _ := newCertified(t)
-	g := access.GateOf(directoryOf(t, agent).Identity())
-	g.Pause()
-	testwait.For(t, "the gate opens", g.IsOpen)
 }
 
 func TestDirectoryGetsTheCharterFromItsAgent(t *testing.T) {

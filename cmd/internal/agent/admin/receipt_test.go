@@ -20,7 +20,7 @@ import (
 
 // startPassing makes the agent pass a connection's descriptor. It returns the control connection and the remote end
 // of the passed connection.
-func startPassing(t *testing.T, route, header string) (control *net.UnixConn, far net.Conn) {
+func startPassing(t *testing.T, route string) (control *net.UnixConn, far net.Conn) {
 	t.Helper()
 	path := filepath.Join(sockettest.ShortDir(t), "a.sock")
 	r, _ := startRouting(t, path)
@@ -30,7 +30,7 @@ func startPassing(t *testing.T, route, header string) (control *net.UnixConn, fa
 	}
 	t.Cleanup(func() { _ = control.Close() })
 	query := map[string]string{api.PathDial: "node=member", api.PathAccept: "port=1"}[route]
-	fmt.Fprintf(control, "POST %s?%s HTTP/1.1\r\nHost: agent\r\nUpgrade: %s\r\n%s\r\n", route, query, api.UpgradeDescriptors, header)
+	fmt.Fprintf(control, "POST %s?%s HTTP/1.1\r\nHost: agent\r\nUpgrade: %s\r\n\r\n", route, query, api.UpgradeDescriptors)
 	if resp, err := http.ReadResponse(bufio.NewReader(control), nil); err != nil || resp.StatusCode != http.StatusSwitchingProtocols {
 		t.Fatalf("got %v, %v; want status 101", resp, err)
 	}
@@ -48,7 +48,6 @@ func startPassing(t *testing.T, route, header string) (control *net.UnixConn, fa
 }
 
 func TestAgentKeepsItsCopyUntilTheReceipt(t *testing.T) {
-	const receipts = socket.HeaderReceipts + ": 1\r\n"
 	// On Linux a plain read discards the descriptor. The connection is then open only while the agent has its copy.
 	discard := func(control net.Conn) { _, _ = io.ReadFull(control, make([]byte, 8)) }
 	closes := func(far net.Conn, within time.Duration) bool {
@@ -57,7 +56,7 @@ func TestAgentKeepsItsCopyUntilTheReceipt(t *testing.T) {
 		return err == io.EOF
 	}
 	for _, route := range []string{api.PathDial, api.PathAccept} {
-		control, far := startPassing(t, route, receipts)
+		control, far := startPassing(t, route)
 		discard(control)
 		if closes(far, 20*time.Millisecond) {
 			t.Errorf("%s: the copy is closed before the receipt", route)
@@ -67,7 +66,7 @@ func TestAgentKeepsItsCopyUntilTheReceipt(t *testing.T) {
 			t.Errorf("%s: the copy outlives the caller", route)
 		}
 
-		control, far = startPassing(t, route, receipts)
+		control, far = startPassing(t, route)
 		conn, err := socket.Take(control)
 		if err != nil {
 			t.Fatal(err)
@@ -75,12 +74,6 @@ func TestAgentKeepsItsCopyUntilTheReceipt(t *testing.T) {
 		_ = conn.Close()
 		if !closes(far, time.Minute) {
 			t.Errorf("%s: the copy outlives the receipt", route)
-		}
-
-		control, far = startPassing(t, route, "")
-		discard(control)
-		if !closes(far, time.Minute) {
-			t.Errorf("%s: the agent waits for a receipt from a client of an older release", route)
 		}
 	}
 }

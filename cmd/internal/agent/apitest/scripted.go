@@ -23,18 +23,17 @@ import (
 
 // Scripted is a fake Agent that returns the values in its fields and records its latest call.
 type Scripted struct {
-	api.Agent      // nil, so methods that Scripted does not implement panic
-	Err            error
-	Delivery       api.Delivery
-	Asked          string
-	Body           []byte
-	Time           time.Duration // timeout of the latest call
-	Block          bool          // calls block until their context is done
-	Blocked        func()        // called when a call blocks
-	EventList      []api.Event
-	ListenerEvents []api.ListenerEvent
-	Sets           []map[string]api.Provider
-	Entries        []api.OutboxEntry
+	api.Agent // nil, so methods that Scripted does not implement panic
+	Err       error
+	Delivery  api.Delivery
+	Asked     string
+	Body      []byte
+	Time      time.Duration // timeout of the latest call
+	Block     bool          // calls block until their context is done
+	Blocked   func()        // called when a call blocks
+	EventList []api.Event
+	Sets      []map[string]api.Provider
+	Entries   []api.OutboxEntry
 }
 
 func (s *Scripted) note(ctx context.Context, format string, args ...any) error {
@@ -138,24 +137,6 @@ func (s *Scripted) Events(ctx context.Context) iter.Seq2[api.Event, error] {
 		}
 		<-ctx.Done()
 	}
-}
-
-func (s *Scripted) Listen(ctx context.Context, opts api.ListenOptions) iter.Seq2[api.ListenerEvent, error] {
-	s.Asked = fmt.Sprintf("listen %+v", opts)
-	return func(yield func(api.ListenerEvent, error) bool) {
-		for _, r := range s.ListenerEvents {
-			if !yield(r, nil) {
-				return
-			}
-		}
-		if s.Err != nil {
-			yield(api.ListenerEvent{}, s.Err)
-		}
-	}
-}
-
-func (s *Scripted) Answer(ctx context.Context, listenerID string, seq uint64, a api.Answer) error {
-	return s.note(ctx, "answer %s %d %q %q", listenerID, seq, a.Reply, a.Err)
 }
 
 func (s *Scripted) Providers(ctx context.Context, service string) iter.Seq2[api.Providers, error] {

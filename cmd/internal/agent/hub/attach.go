@@ -71,7 +71,7 @@ func (h *Hub) Listen(ctx context.Context, agent string, opts api.ListenOptions) 
 			return
 		}
 		defer h.disconnect(ctx, l)
-		if !yield(api.ListenerEvent{Type: api.ListenerAttached, ListenerID: l.listenerID, Agent: agent, Reports: true}, nil) {
+		if !yield(api.ListenerEvent{Type: api.ListenerAttached, ListenerID: l.listenerID, Agent: agent}, nil) {
 			return
 		}
 		for {

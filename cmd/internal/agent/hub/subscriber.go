@@ -73,7 +73,7 @@ func (h *Hub) Subscribe(ctx context.Context, agent string, opts api.ListenOption
 		h.subscribers.Store(s.listenerID, s)
 		defer h.subscribers.Delete(s.listenerID)
 
-		ev := api.ListenerEvent{Type: api.ListenerAttached, ListenerID: s.listenerID, Agent: agent, Reports: true}
+		ev := api.ListenerEvent{Type: api.ListenerAttached, ListenerID: s.listenerID, Agent: agent}
 		brief, stop := context.WithTimeout(ctx, knownTimeout)
 		defer stop()
 		if err := s.sub.Known(brief); errors.Is(err, context.DeadlineExceeded) {
@@ -319,7 +319,7 @@ func (s *subscriber) result(a api.Answer) error {
 		return errorOf(a, "")
 	case a.Verdict == api.Deferred:
 		return pubsub.ErrDeferred
-	case a.Verdict == api.Skipped, a.Verdict != api.NotStarted && s.group != "":
+	case a.Verdict != api.NotStarted && s.group != "":
 		return pubsub.ErrSkip
 	}
 	return fmt.Errorf("%w: %s", pubsub.ErrUnseen, a.Err)

@@ -17,9 +17,9 @@ import (
 
 func TestSocketGroupPermissionsOnEveryRoute(t *testing.T) {
 	allowed := map[string]string{
-		"GET": "members events info session recipients audience listen subscribe watch enter providers lookup jobs/{job} jobs/{job}/result",
+		"GET": "members events info session recipients audience providers lookup jobs/{job} jobs/{job}/result",
 		"POST": "send request push outbox broadcast broadcast/group publish groups ping rtt subscriptions backlog nearby " +
-			"trace trace/owner dry-run dry-run/owner listen/s listen/s/1 pipe connect expose expose/{id} jobs jobs/{job}/retry",
+			"trace trace/owner dry-run dry-run/owner pipe connect expose expose/{id} jobs jobs/{job}/retry",
 		"DELETE": "jobs/{job}",
 	}
 	refused := map[string]string{

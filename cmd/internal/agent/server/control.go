@@ -15,7 +15,6 @@ import (
 	"github.com/parley-mesh/parley/internal/control/socket"
 	"github.com/parley-mesh/parley/internal/limit/ratelog"
 	"github.com/parley-mesh/parley/internal/net/oswatch"
-	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 )
 
 type Server struct {
@@ -120,7 +119,7 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if c.findRoute(); c.route.handle != nil {
 		err = c.run()
 	} else {
-		err = usage(wiretext.UnknownRoute+"%.20s %.80s and may run a different version; compare \"parley version\" with \"parley info\"", r.Method, r.URL.Path)
+		err = usage("the agent has no %.20s %.80s and may run a different version; compare \"parley version\" with \"parley info\"", r.Method, r.URL.Path)
 	}
 	if err != nil {
 		wording := api.CommandLine
@@ -128,11 +127,7 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 			wording = sessionWording(language)
 		}
 		f := c.fault(err, c.route.isMessage(), wording)
-		var response any = f
-		if r.Header.Get(api.HeaderOutput) != "" {
-			response = f.WithOutput()
-		}
-		_ = c.respond(httpStatus(err, f), response)
+		_ = c.respond(httpStatus(err, f), f.WithOutput())
 	}
 }
 

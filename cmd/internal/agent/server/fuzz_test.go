@@ -31,7 +31,7 @@ func FuzzRequest(f *testing.F) {
 	post(api.PathTags, `{"set":{"a":"b","c":"d"},"delete":["e"]}`)
 	post(api.PathKeys+"?timeout=5s", `{"do":"use","id":"1a2b3c4d"}`)
 	post(api.PathSend+"?node=n&topic=t&wait=true&ttl=1s&key=k", "body")
-	post(api.PathListen+"/s%2f1/9?error=no", "")
+	post(api.PathOutbox+"/n%2f1/9", "")
 	post(api.PathOffer+"?service=a&endpoint=:1&session=s", "")
 	post(api.PathPipe+"?node=n&timeout=1", "")
 	post(api.PathTags, `{"set":`+strings.Repeat(`{"a":`, 100))
@@ -40,7 +40,7 @@ func FuzzRequest(f *testing.F) {
 	post(api.PathTags, `{"`+strings.Repeat("\xff", 4000)+`":1}`)
 	post(api.PathTags, `{"`+strings.Repeat("\x7f", 4000)+`":1}`)
 	post(api.PathPublish+"?topic=t", "body")
-	for _, path := range []string{api.PathInfo, api.PathMembers, api.PathEvents, api.PathListen + "?topic=a.*&answer=1&slots=3", api.PathProviders + "?service=a", api.PathLookup, api.PathOutbox, api.PathOutbox + "?dead=x", api.PathOutbox + "/n/1", "/v2"} {
+	for _, path := range []string{api.PathInfo, api.PathMembers, api.PathEvents, api.PathProviders + "?service=a", api.PathLookup, api.PathOutbox, api.PathOutbox + "?dead=x", api.PathOutbox + "/n/1", "/v2"} {
 		fuzzing.Add(f, []byte("GET "+path+" HTTP/1.1\r\nHost: x\r\n\r\n"))
 	}
 	fuzzing.Add(f, []byte("POST /v1"+strings.Repeat("\xab", 14_000)+" HTTP/1.1\r\nHost: x\r\n\r\n"))

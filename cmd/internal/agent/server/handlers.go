@@ -127,10 +127,6 @@ var openAPI []byte
 
 func (c *apiCall) openapi(context.Context) (any, error) { return json.RawMessage(openAPI), nil }
 
-func (c *apiCall) subscribe(ctx context.Context) (any, error) {
-	return streamLines(c, c.agent.Subscribe(ctx, c.listener))
-}
-
 func (c *apiCall) recipients(ctx context.Context) (any, error) { return c.agent.Recipients(ctx, c.to) }
 
 func (c *apiCall) identityFeed(ctx context.Context) (any, error) {

@@ -58,14 +58,10 @@ func (c *apiCall) passDialed(control, conn net.Conn) {
 		return
 	}
 	c.agent.Substitute(conn, &passedConn{control.(*net.UnixConn)})
-	if c.sendsReceipts() {
-		_ = socket.AwaitReceipt(control) // fails if the caller has disconnected
-	}
+	_ = socket.AwaitReceipt(control) // fails if the caller has disconnected
 	_ = conn.Close()
 	_, _ = io.Copy(io.Discard, control)
 }
-
-func (c *apiCall) sendsReceipts() bool { return c.r.Header.Get(socket.HeaderReceipts) != "" }
 
 // passedConn stands in for a connection that was passed to another process, so that the router can still close it. It
 // embeds the control connection to that process.
@@ -129,7 +125,7 @@ func (c *apiCall) passAll(control net.Conn, shared net.Listener, inTransit chan<
 		} else {
 			err = fmt.Errorf("it has not accepted the last %d connections", maxInTransit)
 		}
-		if err == nil && c.sendsReceipts() {
+		if err == nil {
 			inTransit <- conn
 		} else {
 			_ = conn.Close()

@@ -49,23 +49,14 @@ var streamQuery = []string{paramTicket, paramLastEventID}
 var (
 	targetQuery   = api.SendParams()
 	deliveryQuery = append(api.SendParams(), api.ParamHeader, api.ParamTo)
-	listenQuery   = []string{api.ParamTopic, api.ParamGroup, api.ParamAnswer, api.ParamWatch, api.ParamPaused, api.ParamSlots, api.ParamLimit}
 	offerQuery    = []string{api.ParamSession, api.ParamService, api.ParamEndpoint, api.ParamShared}
 	connectQuery  = []string{api.ParamNode, api.ParamPort, api.OptionWait.Name}
 	exposeQuery   = []string{api.ParamPort, api.ParamGroup, api.ParamEndpoint}
 	dialQuery     = []string{api.ParamNode, api.ParamService, api.ParamEndpoint}
 )
 
-func answerQuery() []string {
-	names := []string{api.ParamError}
-	for v := range api.FlaggedVerdicts() {
-		names = append(names, v.Flag())
-	}
-	return names
-}
-
 // routes is the whole API. A public path exposes a call to token holders on any machine, and must also be listed in
-// TestPublicRoutes and in openapi.json. A listener's {session} is a secret that only the listener's own client knows.
+// TestPublicRoutes and in openapi.json.
 var routes = []route{
 	// The control socket and the gateway.
 	{method: "POST", local: api.PathSend, public: "/v1/nodes/{node}/send", kind: api.KindSend, localQuery: deliveryQuery, needs: mayDeliver, handle: (*apiCall).deliverBody,
@@ -121,12 +112,6 @@ var routes = []route{
 	{method: "POST", local: api.PathTraceOwner, kind: api.KindSend, localQuery: deliveryQuery, needs: mayDeliver, handle: (*apiCall).trace},
 	{method: "POST", local: api.PathDryRun, localQuery: deliveryQuery, needs: isProgram, handle: (*apiCall).dryRun},
 	{method: "POST", local: api.PathDryRunOwner, localQuery: deliveryQuery, needs: isProgram, handle: (*apiCall).dryRun},
-	{method: "GET", local: api.PathListen, stream: true, localQuery: listenQuery, needs: mayListen, handle: (*apiCall).listen},
-	{method: "GET", local: api.PathSubscribe, stream: true, joined: true, localQuery: listenQuery, needs: maySubscribe, handle: (*apiCall).subscribe},
-	{method: "GET", local: api.PathWatch, stream: true, localQuery: listenQuery, needs: mayListen, handle: (*apiCall).listen},
-	{method: "GET", local: api.PathEnter, stream: true, localQuery: listenQuery, needs: mayListen, handle: (*apiCall).listen},
-	{method: "POST", local: api.PathListen + "/{session}/{seq}", localQuery: answerQuery(), needs: isProgram, handle: (*apiCall).answer},
-	{method: "POST", local: api.PathListen + "/{session}", needs: isProgram, handle: (*apiCall).report},
 	{method: "GET", local: api.PathProviders, stream: true, joined: true, localQuery: []string{api.ParamService}, needs: isProgram, handle: (*apiCall).providers},
 	{method: "GET", local: api.PathIdentityFeed, stream: true, handle: (*apiCall).identityFeed},
 	{method: "GET", local: api.PathLookup, joined: true, localQuery: []string{api.ParamNode, api.ParamService}, needs: isProgram, handle: (*apiCall).lookup},

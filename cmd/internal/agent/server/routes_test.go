@@ -61,8 +61,8 @@ func TestPublicRoutes(t *testing.T) {
 // Other versions of the parley command send these requests.
 func TestLocalRoutesAreStable(t *testing.T) {
 	for method, paths := range map[string]string{
-		"GET":    "info members events listen providers lookup outbox outbox/n/1",
-		"POST":   "join leave tags keys send request push ping broadcast listen/s/1 offer outbox outbox/n/1",
+		"GET":    "info members events providers lookup outbox outbox/n/1",
+		"POST":   "join leave tags keys send request push ping broadcast offer outbox outbox/n/1",
 		"DELETE": "outbox/n/1",
 	} {
 		for path := range strings.FieldsSeq(paths) {

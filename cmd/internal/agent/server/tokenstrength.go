@@ -6,8 +6,8 @@ import (
 )
 
 // A token without a scope has all rights, so a heading, an underline or a placeholder in a token file opens the
-// gateway to anybody who guesses it. Such tokens cause a warning but stay valid, because earlier releases accepted
-// them.
+// gateway to anybody who guesses it. Such tokens cause a warning but stay valid, because existing token files may
+// contain them.
 
 const (
 	minUnpredictable = 10 // minimum length of a random token, counting a word as one character

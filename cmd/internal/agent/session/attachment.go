@@ -327,7 +327,7 @@ func (s *session) answer(f *frame.FromClient) error {
 	}
 	answer := f.Answer
 	answer.Reply, answer.Err = f.Body, answer.Err[:min(len(answer.Err), api.MaxReason)]
-	// An older client drops its handler's reply to a stored message, so an empty body is not a result.
+	// Without "results" in its hello, a client may drop its handler's reply, so an empty body is not a result.
 	if !s.givesResults && len(f.Body) == 0 {
 		answer.NoResult = true
 	}

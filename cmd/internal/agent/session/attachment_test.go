@@ -163,16 +163,6 @@ func TestAckedPublishWaitsForTheProgram(t *testing.T) {
 	}
 }
 
-func TestSkippedMessageIsNotHandled(t *testing.T) {
-	t.Parallel()
-	p := startAgent(t, "a").connect()
-	p.send(`{"type":"subscribe","ref":1,"topic":"n"}`)
-	p.expect(frame.TypeAttached)
-	p.send(`{"type":"publish","ref":2,"topic":"n","acked":true,"require":true,"timeout":%q}`, testwait.Limit)
-	p.send(`{"type":"answer","ref":1,"seq":%d,"skipped":true}`, p.expect(frame.TypeMessage).Seq)
-	p.expectFault(api.CodeNoListener, api.NotDelivered)
-}
-
 func TestStreamEndsAtItsLimit(t *testing.T) {
 	t.Parallel()
 	p := startAgent(t, "a").connect()

@@ -55,13 +55,13 @@ func TestWhichAnswerIsAResult(t *testing.T) {
 		hello, answer, state string
 		hasResult            bool
 	}{
-		"empty":                {resultsHello, ``, api.StateDone, true},
-		"older client":         {hello, ``, api.StateDone, false},
-		"older client replies": {hello, `,"body":"9"`, api.StateDone, true},
-		"unusable":             {resultsHello, `,"no_result":true`, api.StateDone, false},
-		"large reply":          {resultsHello, `,"body":"` + strings.Repeat("x", api.MaxMessage+1) + `"`, api.StateDone, false},
-		"large error":          {resultsHello, `,"error":"` + strings.Repeat("x", frame.MaxLine) + `"`, api.StateFailed, false},
-		"delay alone":          {resultsHello, `,"delay":"1h"`, api.StateFailed, false},
+		"empty":                          {resultsHello, ``, api.StateDone, true},
+		"no results in hello":            {hello, ``, api.StateDone, false},
+		"reply without results in hello": {hello, `,"body":"9"`, api.StateDone, true},
+		"unusable":                       {resultsHello, `,"no_result":true`, api.StateDone, false},
+		"large reply":                    {resultsHello, `,"body":"` + strings.Repeat("x", api.MaxMessage+1) + `"`, api.StateDone, false},
+		"large error":                    {resultsHello, `,"error":"` + strings.Repeat("x", frame.MaxLine) + `"`, api.StateFailed, false},
+		"delay alone":                    {resultsHello, `,"delay":"1h"`, api.StateFailed, false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			a := startWithOutbox(t)

@@ -35,8 +35,8 @@ func requestedDelay(m api.Message, failure error) (delay time.Duration, what str
 	switch {
 	case !ok:
 		return 0, fmt.Sprintf("was deferred only briefly, because its delay %.40q is not a duration such as 30s, up to 10 years", exit.delay)
-	case m.Attempt == 0: // only releases that set Attempt support delays
-		return 0, "was deferred only briefly, because its sender or this agent is too old to support a delay"
+	case m.Attempt == 0: // a sender that reports no attempt cannot receive a delay either
+		return 0, "was deferred only briefly, because its sender does not support a delay"
 	}
 	return delay, "was deferred for " + display.Duration(delay)
 }

@@ -21,7 +21,7 @@ func TestRequestedDelay(t *testing.T) {
 		{"delay=1h\nbusy", 1, 0, "deferred"},
 		{"delay=soon", 1, 0, "not a duration"},
 		{"delay=-1s", 1, 0, "not a duration"},
-		{"delay=1h", 0, 0, "too old"},
+		{"delay=1h", 0, 0, "does not support"},
 	} {
 		delay, log := requestedDelay(api.Message{Attempt: c.attempt}, &exitError{delay: delayIn(c.output)})
 		if delay != c.delay || !strings.Contains(log, c.log) {

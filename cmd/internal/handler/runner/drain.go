@@ -68,7 +68,7 @@ func (l *listener) abortDrain(stream context.Context) {
 	if l.source.Answer(ctx, l.id, api.SeqDrain, api.Answer{Verdict: api.Declined}) == nil {
 		<-ctx.Done()
 	}
-	if stream.Err() == nil && l.hasQueue() { // no count arrived in time; older agents never send one
+	if stream.Err() == nil && l.hasQueue() { // no count arrived in time
 		l.warn("queued published messages are lost; increase --grace from %s to let them be handled", display.Duration(l.cfg.Grace))
 	}
 }

@@ -27,9 +27,8 @@ const signalSkew = 100 * time.Millisecond
 type listener struct {
 	*Runner
 	source   Source
-	attached chan struct{} // closed once id and reports are set
+	attached chan struct{} // closed once id is set
 	id       string
-	reports  bool // the agent accepts ListenerReports; if not, messages wait in this process for a slot
 	tasks    sync.WaitGroup
 
 	unflushed []uint64 // printed messages to answer after the next flush; bounded by the agent's window
@@ -121,10 +120,10 @@ func (l *listener) handleEvent(ctx context.Context, ev api.ListenerEvent) error 
 }
 
 func (l *listener) begin(ctx context.Context, ev api.ListenerEvent) {
-	l.id, l.reports = ev.ListenerID, ev.Reports && l.pool != nil
+	l.id = ev.ListenerID
 	l.rejected.Store(nil)
 	close(l.attached)
-	if l.reports {
+	if l.pool != nil {
 		_ = l.report(ctx) // keepReporting retries
 		l.tasks.Go(func() { l.keepReporting(ctx) })
 	}
@@ -169,7 +168,7 @@ func (l *listener) forgetReport() {
 }
 
 func (l *listener) report(ctx context.Context) error {
-	if !l.reports {
+	if l.pool == nil {
 		return nil
 	}
 	l.reporting.Lock()
@@ -214,14 +213,12 @@ func (l *listener) cancel(ev api.ListenerEvent) {
 // accept prints a message and passes it to a command. It returns an error only if printing fails.
 func (l *listener) accept(ctx context.Context, seq uint64, m api.Message) error {
 	room, reserved := l.pool.take()
-	if l.reports && !reserved { // no free slot: the agent acted on an outdated report, so return the message
+	if !reserved { // no free slot: the agent acted on an outdated report, so return the message
 		l.tasks.Go(func() { l.answer(ctx, seq, l.answerFor(m, nil, errUnseen)) })
 		return nil
 	}
 	if err := l.printOnce(m); err != nil {
-		if reserved {
-			l.pool.release(room)
-		}
+		l.pool.release(room)
 		_ = l.send(ctx, seq, notPrinted(err))
 		return err
 	}
@@ -234,7 +231,7 @@ func (l *listener) accept(ctx context.Context, seq uint64, m api.Message) error 
 	l.tasks.Go(func() { // at most one per reported slot; exits when ctx is done
 		defer stop(nil)
 		defer abandon()
-		reply, err := l.handle(work, room, reserved, job{m, sender})
+		reply, err := l.pool.run(work, room, job{m, sender})
 		if ctx.Err() != nil {
 			l.noteStopped(m.Kind)
 		}
@@ -271,23 +268,6 @@ func (l *listener) endTask(seq uint64, m api.Message, a api.Answer) {
 	}
 }
 
-// handle runs j in the reserved slot. If no command read j and the agent is too old to take it back, handle waits for
-// another slot.
-func (l *listener) handle(ctx context.Context, room slot, reserved bool, j job) ([]byte, error) {
-	for {
-		if reserved {
-			reply, err := l.pool.run(ctx, room, j)
-			if l.reports || !errors.Is(err, errUnseen) {
-				return reply, err
-			}
-		}
-		room, reserved = l.pool.awaitSlot(ctx, j.sender)
-		if !reserved {
-			return nil, &shell.StartError{Err: errUnseen}
-		}
-	}
-}
-
 func (l *listener) answerFor(m api.Message, reply []byte, err error) api.Answer {
 	switch {
 	case err == nil:
@@ -295,7 +275,7 @@ func (l *listener) answerFor(m api.Message, reply []byte, err error) api.Answer 
 	case m.WantsResult && errors.As(err, new(noResultError)):
 		l.warn("%s from %s on %q finished without a result: %s", m.Kind, m.Sender(), m.Topic, display.Line(err.Error()))
 		return api.Answer{NoResult: true}
-	case errors.Is(err, errUnseen) && l.reports:
+	case errors.Is(err, errUnseen):
 		return api.Answer{Err: err.Error(), Verdict: api.Returned}
 	}
 	a := api.Answer{Err: strings.ToValidUTF8(err.Error(), "\uFFFD")}
@@ -305,7 +285,7 @@ func (l *listener) answerFor(m api.Message, reply []byte, err error) api.Answer 
 		a.Verdict, what = api.NotStarted, "was rejected because the command could not start"
 	case m.Kind == api.KindRequest && exitCode(err) > 0:
 		a.ExitCode, a.Reply = exitCode(err), reply
-	case m.Kind != api.KindOutbox, !l.reports: // exitNotNow and exitNever need a stored job and a newer agent
+	case m.Kind != api.KindOutbox: // exitNotNow and exitNever apply only to stored jobs
 	case exitCode(err) == exitNotNow:
 		a.Verdict = api.NotNow
 		a.Delay, what = requestedDelay(m, err)

@@ -23,7 +23,6 @@ func TestMain(m *testing.M) { os.Exit(testwait.Main(m)) }
 // testAgent is a Source backed by a hub. It also collects the runner's log.
 type testAgent struct {
 	hub *hub.Hub
-	old bool // it predates reports
 
 	mu      sync.Mutex
 	lines   []string
@@ -34,16 +33,7 @@ type testAgent struct {
 func newTestAgent() *testAgent { return &testAgent{hub: hub.New(hub.Config{Mode: hub.PrintOff})} }
 
 func (a *testAgent) Listen(ctx context.Context, opts api.ListenOptions) iter.Seq2[api.ListenerEvent, error] {
-	opts.Paused = opts.Paused && !a.old
-	records := a.hub.Listen(ctx, "n", opts)
-	return func(yield func(api.ListenerEvent, error) bool) {
-		for rec, err := range records {
-			rec.Reports = rec.Reports && !a.old
-			if !yield(rec, err) {
-				return
-			}
-		}
-	}
+	return a.hub.Listen(ctx, "n", opts)
 }
 
 func (a *testAgent) Subscribe(ctx context.Context, opts api.ListenOptions) iter.Seq2[api.ListenerEvent, error] {

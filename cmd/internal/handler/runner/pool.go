@@ -181,10 +181,6 @@ type slot struct {
 func (p *pool) take() (s slot, ok bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.takeLocked()
-}
-
-func (p *pool) takeLocked() (s slot, ok bool) {
 	for _, u := range slices.Backward(p.units) {
 		if u.ready() && u.running < u.capacity() {
 			u.running++
@@ -192,16 +188,6 @@ func (p *pool) takeLocked() (s slot, ok bool) {
 		}
 	}
 	return slot{}, false
-}
-
-func (p *pool) awaitSlot(ctx, sender context.Context) (s slot, ok bool) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.changed.Await(&p.mu, ctx.Done(), sender.Done(), func() bool {
-		s, ok = p.takeLocked()
-		return ok
-	})
-	return s, ok
 }
 
 func (p *pool) run(ctx context.Context, s slot, j job) ([]byte, error) {

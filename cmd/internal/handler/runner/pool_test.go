@@ -128,27 +128,24 @@ func workers(line string, n int) Command {
 }
 
 func TestSlowStartIsWaitedFor(t *testing.T) {
-	for _, old := range []bool{false, true} {
-		synctest.Test(t, func(t *testing.T) {
-			a, f := newTestAgent(), &farm{startTime: 3 * time.Hour, lifetime: 1}
-			a.old = old
-			r := a.serve(t, Spec{Command: workers("v1", 1)}, f.start)
-			if s := r.State(); s.Starting != 1 || s.CameUp || s.Down {
-				t.Errorf("during the start: got %+v, want 1 starting", s)
+	synctest.Test(t, func(t *testing.T) {
+		a, f := newTestAgent(), &farm{startTime: 3 * time.Hour, lifetime: 1}
+		r := a.serve(t, Spec{Command: workers("v1", 1)}, f.start)
+		if s := r.State(); s.Starting != 1 || s.CameUp || s.Down {
+			t.Errorf("during the start: got %+v, want 1 starting", s)
+		}
+		for range 2 { // the second request finds that the worker has exited
+			if reply, err := a.request(t.Context(), "59m"); reply != "v1" || err != nil {
+				t.Errorf("got %q, %v; want v1", reply, err)
 			}
-			for range 2 { // the second request finds that the worker has exited
-				if reply, err := a.request(t.Context(), "59m"); reply != "v1" || err != nil {
-					t.Errorf("old agent %v: got %q, %v; want v1", old, reply, err)
-				}
-			}
-			if n := a.printed.Load(); n != 2 {
-				t.Errorf("printed %d messages, want 2", n)
-			}
-			if s := r.State(); s.Failures != 0 {
-				t.Errorf("a clean exit counted as a failure: %+v", s)
-			}
-		})
-	}
+		}
+		if n := a.printed.Load(); n != 2 {
+			t.Errorf("printed %d messages, want 2", n)
+		}
+		if s := r.State(); s.Failures != 0 {
+			t.Errorf("a clean exit counted as a failure: %+v", s)
+		}
+	})
 }
 
 func TestStartingWorkerTakesNoMessageFromAReadyOne(t *testing.T) {

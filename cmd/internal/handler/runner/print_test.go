@@ -79,7 +79,7 @@ func TestRejectedReportIsSentAgain(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		defer l.tasks.Wait()
 		defer cancel()
-		for i, rec := range []api.ListenerEvent{{Type: api.ListenerAttached, Reports: true}, rejection, rejection} {
+		for i, rec := range []api.ListenerEvent{{Type: api.ListenerAttached}, rejection, rejection} {
 			_ = l.handleEvent(ctx, rec)
 			time.Sleep(time.Minute)
 			if got := source.reports.Load(); int(got) != i+1 {
