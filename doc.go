@@ -125,7 +125,7 @@
 //
 // # Compatibility
 //
-// The packages listed above are the public API and stay backward compatible in later releases. The packages
-// under test, examples, bench and deploy have no such guarantee. Names marked Deprecated keep working, but
-// most of them exist only for use by other Parley packages.
+// The packages listed above are the public API. A program that follows the manual keeps working in later releases,
+// unless the changelog has an upgrade step for it. The packages under test, examples, bench and deploy have no such
+// guarantee, and neither do names marked Deprecated, which only connect Parley's packages to each other.
 package parley

@@ -3,6 +3,7 @@ package parley
 import (
 	"sync"
 
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/monitor/meter"
 	"github.com/parley-mesh/parley/status"
 )
@@ -11,22 +12,22 @@ import (
 // are omitted, because they are full in normal operation.
 func (n *Node) Limits() []status.Limit {
 	casts := n.Broadcast.Stats()
-	usage := append(n.Cluster.Usage(), n.Mail.Usage()...)
+	usage := append(friend.Of(n.Cluster).Usage(), friend.Of(n.Mail).Usage()...)
 	usage = append(usage,
 		meter.Count("broadcast_queue", casts.QueueMessages, casts.MaxQueueMessages, ""),
 		meter.Bytes("broadcast_queue_bytes", casts.QueueBytes, casts.MaxQueueBytes, ""))
-	usage = append(usage, n.Topics.Usage()...)
+	usage = append(usage, friend.Of(n.Topics).Usage()...)
 	if n.Outbox != nil {
-		usage = append(usage, n.Outbox.Usage()...)
+		usage = append(usage, friend.Of(n.Outbox).Usage()...)
 	}
 	if shared := n.sharedOutbox.Load(); shared != nil {
-		for _, limit := range shared.Usage() {
+		for _, limit := range friend.Of(shared).Usage() {
 			limit.Name, limit.Setting = "shared_"+limit.Name, ""
 			usage = append(usage, limit)
 		}
 	}
 	if n.Inbox != nil {
-		usage = append(usage, n.Inbox.Usage()...)
+		usage = append(usage, friend.Of(n.Inbox).Usage()...)
 	}
 	limits := make([]status.Limit, len(usage))
 	for i, u := range usage {

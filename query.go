@@ -145,9 +145,5 @@ func (n *Node) queryWatcher(id string, timeout time.Duration) *fanout.Watcher {
 }
 
 func (n *Node) queryState(ctx context.Context, node string, id []byte) ([]byte, error) {
-	state, err := n.Mail.RequestReserved(ctx, node, protocol.TopicQuery, id)
-	if errors.Is(err, unicast.ErrNoListener) {
-		return nil, queries.ErrOldReceiver
-	}
-	return state, err
+	return n.Mail.RequestReserved(ctx, node, protocol.TopicQuery, id)
 }

@@ -46,7 +46,7 @@ func isDown(cause error) bool {
 
 // leftLongAgo returns the former members of group that are still listed, but are not part of a.
 func (n *Node) leftLongAgo(group string, a queries.Audience) []string {
-	former := n.Cluster.Expected(group, math.MaxInt64)
+	former := friend.Of(n.Cluster).Expected(group, math.MaxInt64)
 	maps.DeleteFunc(former, func(node string, cause error) bool {
 		return !errors.Is(cause, cluster.ErrLeft) || a.Unreached[node] != nil || slices.Contains(a.Nodes, node)
 	})

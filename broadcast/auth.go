@@ -10,6 +10,7 @@ import (
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/auth/access"
+	"github.com/parley-mesh/parley/internal/friend"
 )
 
 // identityOf returns the identity of the node behind g, which may be a wrapper. It returns nil if the node has none.
@@ -128,7 +129,7 @@ func (b *Broadcaster) connectedPeer(ctx context.Context) *identity.Peer {
 	if b.identity == nil {
 		return nil
 	}
-	peer, err := b.identity.Known(access.PeerOf(ctx))
+	peer, err := friend.Of(b.identity).Known(access.PeerOf(ctx))
 	if err != nil {
 		return nil
 	}

@@ -43,10 +43,9 @@
 // A node can send up to 10,000 messages per second, or 200,000 divided by the number of nodes if that is less.
 // A call that exceeds the limit, or what the node's network can carry, fails and queues nothing.
 //
-// The message is gossiped instead if the node has more than 100 other members, if one of them runs version 0.5 or
-// earlier, if the node is a leaf or an observer, or if Open was given a custom Gossip or no
-// Messenger. The whole cluster then shares a small amount of bandwidth: about ten 200-byte messages per
-// second.
+// The message is gossiped instead if the node has more than 100 other members, if the node is a leaf or an
+// observer, or if Open was given a custom Gossip or no Messenger. The whole cluster then shares a small amount of
+// bandwidth: about ten 200-byte messages per second.
 //
 // A node does not receive messages that were sent before it started; its first state exchange only marks them
 // as seen. Likewise, state exchanges do not deliver messages that were sent before the Broadcaster was opened.

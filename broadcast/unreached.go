@@ -88,7 +88,7 @@ func (b *Broadcaster) fetchDown(ctx context.Context, to audience) (list downList
 		case r.Err == nil:
 			return downList{member: r.Node, names: strings.SplitN(string(r.Value), "\n", maxDown)}
 		case b.deps.recipients != nil && b.deps.recipients.IsDeclined(r.Err):
-			// The member runs an older version, does not receive broadcasts, or knows no node in the group.
+			// The member does not receive broadcasts, or knows no node in the group.
 		default:
 			list = downList{member: r.Node, err: r.Err}
 		}

@@ -134,7 +134,7 @@ func (n *Node) PublishedRevocations(ctx context.Context) ([]byte, error) {
 	if n.settings.Observer && len(peers) > 0 && !slices.Contains(errs, nil) {
 		return nil, fmt.Errorf("cluster: published revocations: ask %s: %w", peers[0].Name, errs[0])
 	}
-	return n.identity.Published(), nil
+	return friend.Of(n.identity).Published(), nil
 }
 
 // PublishRevocations distributes a revocation list from [identity.Authority.SignRevoked] to all nodes. Each
@@ -158,7 +158,7 @@ func (n *Node) PublishRevocations(ctx context.Context, signed []byte) (map[strin
 		if err := v.Merge(signed); err != nil {
 			return nil, err
 		}
-		if !identity.HasPublished(v.Snapshot(), signed) {
+		if !friend.Of(n.identity).HasPublished(v.Snapshot(), signed) {
 			return nil, errors.New("a newer list from that CA is already in effect; sign the list again")
 		}
 		return signed, nil
@@ -229,4 +229,21 @@ func (s seedNetwork) Dial(ctx context.Context, to trust.Contact) (net.Conn, erro
 		return nil, mlnet.Cause(err)
 	}
 	return conn, nil
+}
+
+// AllowsMember reports whether name is a live member, and this node's policy allows that member to send the
+// given kind of message on topic.
+//
+// Deprecated:
+// Internal to Parley. Use [identity.Identity.Allows] to evaluate the policy.
+func (n *Node) AllowsMember(name, kind, topic string) bool {
+	r := n.current(name)
+	if !r.Alive() {
+		return false
+	}
+	if n.identity == nil {
+		return true
+	}
+	p, err := friend.Of(n.identity).Sealer(r.Seal)
+	return err == nil && n.identity.Allows(p, kind, topic)
 }

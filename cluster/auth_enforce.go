@@ -93,7 +93,7 @@ func (v *verifier) applyIdentity() {
 
 func certificateError(id *identity.Identity, r *roster.Record) (err error) {
 	if r.Signed() {
-		_, err = id.Sealer(r.Seal)
+		_, err = friend.Of(id).Sealer(r.Seal)
 	}
 	return err
 }
@@ -204,7 +204,7 @@ func (v *verifier) checkGuards() {
 
 // mayBeHome reports whether the policy allows r to be a home. It may verify a certificate, which is slow.
 func mayBeHome(id *identity.Identity, r *roster.Record) bool {
-	p, err := id.Sealer(r.Seal)
+	p, err := friend.Of(id).Sealer(r.Seal)
 	return err == nil && id.MayBeHome(p)
 }
 

@@ -16,6 +16,7 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/mlnet"
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/storage/fsutil"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
@@ -49,7 +50,7 @@ func withSecurity(s *Security) option {
 // writeRevoked writes the revocation list, which takes effect when id is reloaded.
 func writeRevoked(t testing.TB, id *identity.Identity, lines string) {
 	t.Helper()
-	if err := identity.Replace(filepath.Join(id.Dir(), identity.FileRevoked), 0o600, []byte(lines)); err != nil {
+	if err := fsutil.WriteFile(filepath.Join(id.Dir(), identity.FileRevoked), 0o600, []byte(lines)); err != nil {
 		t.Fatal(err)
 	}
 }

@@ -17,6 +17,7 @@ import (
 
 	"github.com/parley-mesh/parley/cluster/internal/mlnet"
 	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/auth/secretfile"
 	"github.com/parley-mesh/parley/internal/storage/fsutil"
 )
 
@@ -87,7 +88,7 @@ func NewKeyring(keys ...[]byte) (*Keyring, error) {
 // If the file is not writable, a Node that uses the keyring stores it in Config.DataDir instead, or logs a
 // warning if it cannot. On the next start, the node uses whichever copy is newer.
 func LoadKeyring(path string) (*Keyring, error) {
-	b, err := identity.ReadSecret(path)
+	b, err := secretfile.Read(path)
 	if err != nil {
 		return nil, err
 	}
@@ -281,7 +282,7 @@ func isSameFile(a, b string) bool {
 // readFallbackLocked loads the fallback copy, unless the original key file has a newer key or was replaced manually.
 // k.changing is held.
 func (k *Keyring) readFallbackLocked() error {
-	text, err := identity.ReadSecret(k.fallback.path)
+	text, err := secretfile.Read(k.fallback.path)
 	if err != nil {
 		return err
 	}

@@ -8,9 +8,9 @@ import (
 	"time"
 
 	"github.com/hashicorp/memberlist"
-
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
@@ -90,7 +90,7 @@ func TestRevokedMemberLeavesTheList(t *testing.T) {
 		must(t, a.ReloadIdentity())
 
 		time.Sleep(2 * revokedRetention)
-		if members := a.Members(); len(members) != 1 || len(a.Expected("", 0)) > 0 {
+		if members := a.Members(); len(members) != 1 || len(friend.Of(a).Expected("", 0)) > 0 {
 			t.Errorf("got members %v, want only the node itself and no expected members", members)
 		}
 		for _, name := range []string{"running", "off"} {

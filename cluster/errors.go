@@ -232,3 +232,15 @@ func (e *GossipBusyError) Error() string {
 		ErrGossipBusy, e.Members, e.Rate, e.Size, e.RetryAfter.Round(10*time.Millisecond))
 }
 func (e *GossipBusyError) Unwrap() error { return ErrGossipBusy }
+
+// GoneSince returns the time at which the node left or failed, and reports whether that time is set.
+//
+// Deprecated:
+// Internal to Parley. Use the Since field.
+func (e *LookupError) GoneSince() (time.Time, bool) { return e.Since, !e.Since.IsZero() }
+
+// NodeInstance returns the instance ID of the node that the error refers to, or 0 if it is not set.
+//
+// Deprecated:
+// Internal to Parley. Use the Instance field.
+func (e *LookupError) NodeInstance() uint64 { return e.Instance }

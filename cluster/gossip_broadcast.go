@@ -22,7 +22,7 @@ import (
 //     the slice. Calls are made from a single goroutine. Payloads are unordered, because memberlist delivers a
 //     backlog of packets newest first. Up to 4,096 messages or 4 MiB are queued for receive, and further
 //     messages are dropped and counted.
-//   - state is called during each state exchange, and returns up to [MaxGossipState] bytes to send to the
+//   - state is called during each state exchange, and returns up to maxGossipState bytes to send to the
 //     peer.
 //   - merge is called with the peer's state, unless that is empty, and takes ownership of the slice. fresh is
 //     true for the first exchange since this node started.
@@ -118,7 +118,7 @@ const reliableTimeout = 30 * time.Second
 // If ctx has no deadline, the timeout is 30 s. The receiver allows 10 s for each 64 KiB (30 s with WAN).
 //
 // Errors:
-//   - [*LookupError], [*codec.LimitError] above [MaxReliable], [ErrEmpty], [ErrClosed].
+//   - [*LookupError], [*codec.LimitError] above maxReliable, [ErrEmpty], [ErrClosed].
 //   - The cause of ctx, or a network error. The payload may still have arrived.
 //
 // Deprecated:
@@ -130,8 +130,8 @@ func (n *Node) SendReliable(ctx context.Context, node string, payload []byte) (e
 		return n.closedError(op)
 	case len(payload) == 0:
 		return fmt.Errorf("cluster: %s: %w", op, ErrEmpty)
-	case len(payload) > MaxReliable:
-		return fmt.Errorf("cluster: %s: %w", op, &codec.LimitError{What: "payload", Size: len(payload), Limit: MaxReliable})
+	case len(payload) > maxReliable:
+		return fmt.Errorf("cluster: %s: %w", op, &codec.LimitError{What: "payload", Size: len(payload), Limit: maxReliable})
 	case ctx.Err() != nil:
 		return fmt.Errorf("cluster: %s: %w", op, context.Cause(ctx))
 	}
@@ -337,3 +337,12 @@ func (m queuedMsg) Invalidates(memberlist.Broadcast) bool { return false }
 func (m queuedMsg) Message() []byte                       { return m }
 func (m queuedMsg) Finished()                             {}
 func (m queuedMsg) UniqueBroadcast()                      {}
+
+// maxGossipState is the maximum size in bytes of the state that the consumer registered with
+// [Node.AttachGossip] can add to a state exchange. A larger state is omitted and counted in
+// Stats.StateTooLarge.
+const maxGossipState = 192 << 10
+
+// maxReliable is the maximum payload size of [Node.SendReliable] in bytes. It allows for the largest message
+// body plus its envelope.
+const maxReliable = 16<<20 + codec.EnvelopeOverhead

@@ -301,7 +301,7 @@ func TestStateExchangeCarriesConsumerState(t *testing.T) {
 			t.Errorf("b got %q, want a's state as fresh and then as not fresh", got)
 		}
 		big := start(t, "big")
-		attach(t, big, func() []byte { return make([]byte, MaxGossipState+1) })
+		attach(t, big, func() []byte { return make([]byte, maxGossipState+1) })
 		join(t, big, a)
 		if big.Stats().StateTooLarge == 0 || a.Stats().Malformed != 0 {
 			t.Error("an oversized state was sent")
@@ -340,7 +340,7 @@ func TestSendReliable(t *testing.T) {
 		}
 		testwait.For(t, "it arrives", func() bool { return slices.Contains(own.got(), "to myself") })
 		var limit *codec.LimitError
-		if err := a.SendReliable(ctx, "node2", make([]byte, MaxReliable+1)); !errors.As(err, &limit) {
+		if err := a.SendReliable(ctx, "node2", make([]byte, maxReliable+1)); !errors.As(err, &limit) {
 			t.Errorf("oversized payload: got %v, want a LimitError", err)
 		}
 		if err := a.SendReliable(ctx, "node2", nil); !errors.Is(err, ErrEmpty) {

@@ -22,6 +22,7 @@ import (
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/net/underlay"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
@@ -128,7 +129,7 @@ func (s *guardSite) serve(n *Node, service string, port int, shared bool) {
 	s.t.Helper()
 	ln := listenAt(s.t, fmt.Sprint(n.address().Addr(), ":", port))
 	if shared {
-		ln = n.Router().Share(ln)
+		ln = friend.Of(n).Router().Share(ln)
 	}
 	acceptAll(s.t, ln, func(net.Conn, []byte) {})
 	must(s.t, n.Advertise(service, fmt.Sprint(":", port)))
@@ -570,7 +571,7 @@ func TestLeafRateBoundsAllSplicesOfAName(t *testing.T) {
 		_, err := c.Join(t.Context(), metered.Addr())
 		must(t, err)
 		arrived := make(chan struct{}, 2)
-		acceptAll(t, s.a.Router().Share(listenAt(t, fmt.Sprint(s.a.address().Addr(), ":7001"))), func(_ net.Conn, got []byte) {
+		acceptAll(t, friend.Of(s.a).Router().Share(listenAt(t, fmt.Sprint(s.a.address().Addr(), ":7001"))), func(_ net.Conn, got []byte) {
 			if len(got) == size {
 				arrived <- struct{}{}
 			}

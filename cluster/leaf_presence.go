@@ -90,7 +90,7 @@ func (pr *presence) handleFrame(hc *homeConn, kind byte, body []byte) error {
 	case wire.FrameKey:
 		pr.node.homes.noteKey(string(body))
 	case wire.FrameState:
-		pr.node.inbox.mergeState(body[:min(len(body), MaxGossipState)])
+		pr.node.inbox.mergeState(body[:min(len(body), maxGossipState)])
 	default:
 		return pr.node.protocols.homeFrame(hc, kind, body)
 	}

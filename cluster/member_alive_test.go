@@ -235,7 +235,7 @@ func TestRepeatedAliveMessageReplacesTheRecordInsteadOfChangingIt(t *testing.T) 
 		a.mu.Unlock()
 		alive := &memberlist.Node{
 			Name: b.key, Addr: known.Addr.Addr().AsSlice(), Port: known.Addr.Port(), Meta: known.Raw,
-			PMin: 1, PMax: 5, PCur: memberlistProtocol, DMax: protocol.GossipDirectBroadcasts,
+			PMin: 1, PMax: 5, PCur: memberlistProtocol, DMax: protocol.GossipVersion,
 		}
 		d := callbacks(a)
 		if err := d.NotifyAlive(alive); err != nil {

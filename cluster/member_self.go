@@ -17,6 +17,7 @@ import (
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/friend"
 )
 
 // publisher maintains this node's own record: it applies changes, signs the record, and passes it to memberlist and
@@ -94,7 +95,7 @@ func (p *publisher) fitLocked(change func(*codec.Metadata)) error {
 	if len(moved) > 0 && p.changeOwnLocked(moved...) == nil {
 		return p.fitLocked(change)
 	}
-	if n.identity.SealSize() > largeSeal && !p.shortSeals.Swap(true) {
+	if friend.Of(n.identity).SealSize() > largeSeal && !p.shortSeals.Swap(true) {
 		err = p.fitLocked(change)
 		if err == nil {
 			n.log.Info("the certificate does not fit the gossip metadata and is sent separately")
@@ -179,7 +180,7 @@ func (p *publisher) signingOverhead() int {
 	case p.shortSeals.Load():
 		return codec.RecordSize(addr, 0, identity.MaxShortSeal)
 	default:
-		return codec.RecordSize(addr, 0, n.identity.SealSize())
+		return codec.RecordSize(addr, 0, friend.Of(n.identity).SealSize())
 	}
 }
 

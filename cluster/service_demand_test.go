@@ -12,6 +12,7 @@ import (
 
 	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/friend"
 )
 
 func onDemand(c *Config) { c.FetchOnDemand = true }
@@ -253,7 +254,7 @@ func TestUnfetchedMemberOfGroupFails(t *testing.T) {
 		owner, n := demandPair(t, start)
 		must(t, owner.Close())
 		waitStatus(t, n, "owner", Failed)
-		if in, other := n.Expected("@workers", 0), n.Expected("@other", 0); !errors.Is(in["owner"], ErrFailed) || len(other) > 0 {
+		if in, other := friend.Of(n).Expected("@workers", 0), friend.Of(n).Expected("@other", 0); !errors.Is(in["owner"], ErrFailed) || len(other) > 0 {
 			t.Errorf("Expected returned %v for the group and %v for another, want the failed owner and nothing", in, other)
 		}
 	})

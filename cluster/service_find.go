@@ -1,6 +1,10 @@
 package cluster
 
-import "context"
+import (
+	"context"
+
+	"github.com/parley-mesh/parley/internal/auth/access"
+)
 
 // FindMemberOffering returns a live member that offers service, or "". It ignores leaves, so that its cost does not
 // depend on their number. It waits only for members that may offer the service and whose services are not fetched yet.
@@ -16,4 +20,24 @@ func (a nodeAPI) FindMemberOffering(ctx context.Context, service string) string 
 		}
 	}
 	return ""
+}
+
+// Recipients returns the live members, excluding this node and observers, keyed by name. The value is true if
+// the member offers service, or might offer it among services that have not been fetched yet.
+//
+// Deprecated:
+// Internal to Parley. Use [Node.Members] or [Node.Providers].
+func (n *Node) Recipients(service string) map[string]bool {
+	if service == access.ProbeName && n.identity != nil {
+		return map[string]bool{access.ProbeName: true}
+	}
+	out := make(map[string]bool)
+	n.mu.RLock()
+	defer n.mu.RUnlock()
+	for r := range n.table.Listed() {
+		if r.Alive() && (r.Name != n.name || n.settings.Observer) {
+			out[r.Name] = service != "" && (!n.catalog.demandLocked(r, service).IsZero() || r.Offer(service) != "")
+		}
+	}
+	return out
 }

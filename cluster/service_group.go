@@ -10,6 +10,7 @@ import (
 
 	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 	"github.com/parley-mesh/parley/internal/text/suggest"
 	"github.com/parley-mesh/parley/internal/wiring"
@@ -81,7 +82,7 @@ func (n *Node) mayEnter(r *roster.Record, group string) bool {
 	if n.identity == nil {
 		return true
 	}
-	p, err := n.identity.Sealer(r.Seal)
+	p, err := friend.Of(n.identity).Sealer(r.Seal)
 	return err == nil && n.identity.MayEnter(p, group)
 }
 
@@ -198,4 +199,48 @@ func (n *Node) enteredGroups(r *roster.Record) (groups []string) {
 		}
 	}
 	return groups
+}
+
+// MayEnter reports whether this node's policy allows node to be a member of group.
+//
+// Deprecated:
+// Internal to Parley. Use [Node.GroupMembers], which applies the policy.
+func (n *Node) MayEnter(node, group string) bool {
+	n.mu.RLock()
+	r := n.findLocked(node)
+	n.mu.RUnlock()
+	return r != nil && n.mayEnter(r, group)
+}
+
+// GroupsChanged returns a channel that is closed the next time a member or the policy changes, or when the
+// node stops. To avoid missing a change, call it before [Node.GroupMembers].
+//
+// Deprecated:
+// Internal to Parley. Use parley.Node.Watch or [Node.Events].
+func (n *Node) GroupsChanged() <-chan struct{} { return n.view.nextChange() }
+
+// Expected returns the members, other than this node, that a message to group should reach. An empty group
+// means the whole cluster. The result includes live members, failed members, and members that left within
+// leftWithin and may be restarting.
+//
+// The value is nil for a live member, and the error from [Node.Lookup] otherwise. The result also includes nodes whose
+// services have not been fetched yet and that might be in the group. For a live node of that kind, the value matches
+// [ErrNotFetched].
+func (a nodeAPI) Expected(group string, leftWithin time.Duration) map[string]error {
+	n := a.n
+	expected := make(map[string]error)
+	service := groupService(group)
+	for _, r := range n.collect(n.table.Listed) {
+		unsure := group != "" && service != "" && n.catalog.unfetched(r, service) && !claimsGroup(r, group)
+		inGroup := group == "" || (unsure || claimsGroup(r, group)) && n.mayEnter(r, group)
+		if inGroup && r.Key != n.key && (r.Status != roster.Left || time.Since(r.Since) <= leftWithin) {
+			n.mu.RLock()
+			expected[r.Name] = n.listedErrorLocked(r.Name)
+			if unsure && expected[r.Name] == nil {
+				expected[r.Name] = notFetchedError(r)
+			}
+			n.mu.RUnlock()
+		}
+	}
+	return expected
 }

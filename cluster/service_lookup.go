@@ -8,6 +8,7 @@ import (
 	"iter"
 	"maps"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"github.com/parley-mesh/parley/cluster/internal/pace"
@@ -310,4 +311,15 @@ func (n *Node) Overdue(service string) map[string]error {
 		}
 	}
 	return overdue
+}
+
+// Generation returns a counter that increases whenever a result of [Node.Lookup] may have changed, so that
+// callers can cache those results. The caller must not modify the counter.
+//
+// It returns nil unless directory is the Node itself, because a type that embeds a Node may override Lookup.
+func (a nodeAPI) Generation(directory any) *atomic.Uint64 {
+	if directory != any(a.n) {
+		return nil
+	}
+	return a.n.view.counter()
 }

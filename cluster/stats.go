@@ -3,7 +3,9 @@ package cluster
 import (
 	"sync"
 
+	"github.com/parley-mesh/parley/cluster/internal/mlnet"
 	"github.com/parley-mesh/parley/cluster/internal/roster"
+	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/monitor/meter"
 )
 
@@ -43,7 +45,7 @@ type Stats struct {
 	InboundIgnored uint64 // messages that arrived while no consumer was attached
 	InboundQueued  int    // messages waiting for the consumer
 	Malformed      uint64 // messages and states that could not be read
-	StateTooLarge  uint64 // times the consumer's state was over MaxGossipState and not sent
+	StateTooLarge  uint64 // times the consumer's state was over maxGossipState and not sent
 
 	ReliableSent   uint64 // calls of SendReliable that returned nil
 	ReliableFailed uint64 // calls of SendReliable that failed to connect or write
@@ -210,4 +212,40 @@ func (n *Node) Stats() Stats {
 	s.Left = n.table.CountListed(roster.Left)
 	s.Failed = n.table.CountListed(roster.Failed)
 	return s
+}
+
+// ForeignPackets returns [Strangers.ForeignPackets]. A rising count may mean that this node missed a key
+// rotation.
+//
+// Deprecated:
+// Internal to Parley. Use [Node.Stats].
+func (n *Node) ForeignPackets() uint64 { return n.counts().Strangers.ForeignPackets }
+
+// GossipAges returns a histogram of gossip propagation delay: the age of each update to a member's record when
+// it arrived. Only signed records carry a timestamp, which comes from the member's clock.
+func (a nodeAPI) GossipAges() meter.Reading { return a.n.gossipAges.Read() }
+
+// Usage returns the limits at which the node rejects or drops work, with their current usage.
+func (a nodeAPI) Usage() []meter.Limit {
+	n := a.n
+	n.mu.RLock()
+	members := n.table.Used()
+	services := n.publisher.furtherServicesLocked().Len()
+	fetched := n.table.Weight
+	leaves := n.homeServer.countLocked()
+	allLeaves := n.table.Leaves
+	spliced, maxSpliced := n.dialer.RelayLoad()
+	n.mu.RUnlock()
+	return []meter.Limit{
+		meter.Count("members", members, n.settings.MaxMembers, "Config.Cluster.MaxMembers"),
+		meter.Count("leaves", leaves, max(n.settings.MaxLeaves, 1), "Config.Cluster.MaxLeaves"),
+		meter.Count("cluster_leaves", allLeaves, roster.MaxLeaves, ""),
+		meter.Count("leaf_splices", spliced, maxSpliced, ""),
+		meter.Count("services", services, codec.MaxServices, ""),
+		meter.Bytes("fetched_service_bytes", fetched, roster.MaxWeight, ""),
+		meter.Bytes("state_bytes", n.sharing.Largest(), MaxState, ""),
+		meter.Count("gossip_queue", n.gossip.queued(), gossipQueue, ""),
+		meter.Count("gossip_inbound_queue", n.inbox.queued(), inboxMessages, ""),
+		meter.Count("gossip_handshakes", n.transport.Handshakes.Used(), mlnet.MaxHandshakes, ""),
+	}
 }

@@ -34,7 +34,7 @@ func (e Endpoint) HostPort() string {
 var defaultPorts = map[string]string{"http": "80", "ws": "80", "https": "443", "wss": "443"}
 
 // IsSP reports whether the endpoint has a form that SP sockets and Messengers advertise: ":PORT", or a URL
-// with the scheme tcp or tls+tcp. Nodes that run earlier releases see only such endpoints.
+// with the scheme tcp or tls+tcp.
 func (e Endpoint) IsSP() bool {
 	return strings.HasPrefix(e.URL, ":") || strings.HasPrefix(e.URL, "tcp://") || strings.HasPrefix(e.URL, "tls+tcp://")
 }
@@ -106,8 +106,7 @@ func ValidEndpoint(s string) error {
 	return err
 }
 
-// validSPEndpoint is like ValidEndpoint, but accepts only the SP forms. Older releases reject a member whose metadata
-// contains any other form.
+// validSPEndpoint is like ValidEndpoint, but accepts only the SP forms, which are the ones that metadata can hold.
 func validSPEndpoint(s string) error {
 	if err := ValidEndpoint(s); err != nil || (Endpoint{URL: s}).IsSP() {
 		return err

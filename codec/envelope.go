@@ -20,7 +20,7 @@ type Envelope struct {
 	Topic      string        // 0..255 bytes, see ValidTopic
 	Body       []byte        // nil when empty, after ParseEnvelope
 	Extras     Extras        // for KindSend and KindRequest; usually empty
-	Headers    Headers       // requires a receiver at protocol level 2 or later
+	Headers    Headers
 }
 
 // Size returns the encoded size in bytes.

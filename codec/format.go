@@ -14,8 +14,7 @@ import (
 // not define is rejected. Any change to a format therefore requires the next version number, and a reader rejects
 // unknown versions with a [*VersionError].
 //
-// A rolling upgrade to a new version takes two releases: the first reads both versions and writes the old one, and
-// the second writes the new one. A new field in [Metadata] needs neither step, because it is encoded as a tag.
+// A new field in [Metadata] needs no new version, because it is encoded as a tag.
 // Version numbers stay below 32, so that unrelated text that happens to begin with P or R is not mistaken for a
 // Parley message.
 //
@@ -59,38 +58,12 @@ import (
 //
 // # Hello
 //
-// Headers, short frames and splices require protocol level 2; see [Protocol]. A sender queries the level once per
-// receiver instance, with a ping on the topic "$hello". The body of the reply is one byte that holds the level. A reply
-// without a body means level 1.
-//
-// On a spliced connection the hello comes first, and its body is the relay's name. On a connection for pushes, the
-// hello has no reply and is sent only to a receiver of level 2 or later.
+// A connection through a relay begins with a ping on the topic "$hello", whose body is the relay's name. The body of
+// the reply is the byte 9. On a connection for pushes, the hello has no reply.
 //
 // # Cancellation
 //
 // The body of a send to the topic "$cancel" contains the sequence numbers of abandoned calls, 8 bytes each.
-//
-// # Splice frame
-//
-// Only earlier releases ask a Messenger to relay, using this frame or a tunnel. A current Messenger rejects both
-// with a reply.
-//
-// This frame is the body of a ping with the topic "$splice", and of its reply. A reply without a body indicates a
-// relay of level 1. A connection to a relay carries one splice, which closes when the connection does.
-//
-//	offset  size  field
-//	     0     1  version, 1
-//	     1     1  operation, 1 to 6, in the order of the SpliceOp constants
-//	     2     4  operations 1 and 2: maximum data size per frame, 512 to 65,536; else ignored
-//	     6     8  operations 1, 2 and 6: instance of the receiver; else ignored
-//	    14     …  data, to the end
-//
-// # Tunnel
-//
-// With a relay of level 3, a splice needs no frames. The sender connects to the relay's endpoint for calls, and
-// both sides specify protocol 0xfff0 in their SP headers. The ping that opens the splice and its reply follow,
-// each prefixed with a 2-byte length. After a successful reply, the relay copies bytes in both directions. After
-// operation 6, those bytes bypass the tunnel's TLS.
 //
 // # Connection to a listener
 //
@@ -116,7 +89,7 @@ import (
 //
 // # Bulk connections
 //
-// A sender may open additional connections for calls to a receiver of level 3. The sequence numbers of calls on
+// A sender may open additional connections for calls. The sequence numbers of calls on
 // those connections have bit 63 set, and bits 60 to 62 select one of eight sequence spaces. The receiver keeps a
 // separate window of sequence numbers for each space.
 //
@@ -160,8 +133,7 @@ import (
 // # Series of pushes
 //
 // The pushes from one instance to another are numbered from 0, by their position on their connections. Each
-// connection starts a new series unless this frame precedes its first push. The frame requires a receiver of level
-// 4.
+// connection starts a new series unless this frame precedes its first push.
 //
 //	offset  size  field
 //	     0     1  magic, 'N' (0x4e)
@@ -212,14 +184,13 @@ import (
 // A node with more services than its metadata should hold keeps the additional services locally, and sets the
 // reserved tag "parley/services". The value is the revision of the additional services, as 16 lowercase
 // hexadecimal digits, not all zero. The revision increases with each change and is specific to the instance. A
-// reader removes this tag from the tags and queries the node for the services (see below). The revision is a tag
-// for compatibility: a reader that predates it sees one extra tag and the services that are in the metadata.
+// reader removes this tag from the tags and queries the node for the services (see below).
 //
 // Alongside the revision, the tag "parley/filter" may hold a Bloom filter of the names of the additional services.
 // Its value is "1." followed by the filter's N bytes in unpadded base64url, where N is at least 1. Each name sets
 // four bits, whose indexes are the first four 32-bit words of the name's SHA-256, each modulo 8N. Bit i has the
 // value 2^(i mod 8) in byte i/8. Without a filter, the additional services may have any names. A value in any
-// other form is an ordinary tag, and a node of the first release treats every value as an ordinary tag.
+// other form is an ordinary tag.
 //
 // The tag "parley/home" with the value "leaves" marks a home. The tag "parley/at" contains the IP address of a
 // node that has moved, in RFC 5952 form; the node's gossip keeps using its first address as an identifier. The tag
@@ -279,9 +250,6 @@ import (
 //	           which is not allowed in a whole set
 //	4+S     U  URL or HOST:PORT, never a port alone; see ValidEndpoint
 //
-// Older releases, which use ports other than the gossip port, reject an answer that contains an endpoint that metadata
-// could not hold. Answers sent to those releases omit such services, and use the same revision.
-//
 // Queries and answers are sent as messages between gossip ports, so the cluster's name and gossip key apply to
 // them. The answer is sent to the address from which the requester's metadata came, never to the source address of
 // the query.
@@ -294,10 +262,10 @@ import (
 //	     0     1  version, 1
 //	     1     1  flags: 1 from the side that opened the stream, 2 open, 4 the
 //	              direction ends with this data, 8 stopped reading the other one,
-//	              16 fetch (Protocol 2)
+//	              16 fetch
 //	     2     1  reset: 0, or why the stream was reset, 1 to 5, in the order of the
 //	              StreamReset constants
-//	     3     1  window, 0 to 30; not 0 from Protocol 3 on
+//	     3     1  window, 0 to 30
 //	     4    16  id: the instance that opened the stream (8), a random number (8)
 //	    20     8  intended instance of the receiver, not 0
 //	    28     8  offset of the data in its direction
@@ -318,13 +286,12 @@ import (
 //
 // A frame with data and a window of W asks the receiver for a window of 2^W bytes, and the limit in the receiver's
 // acks shows how much it grants. A frame with no data and a nonzero window gives up the credit beyond its offset,
-// and the receiver returns to its initial window. At most 32 frames may be unacknowledged, or 128 with a receiver
-// of Protocol 3.
+// and the receiver returns to its initial window. At most 128 frames may be unacknowledged.
 //
 // If the peer cannot dial the node that opened a stream, the opener polls for the peer's frames. It sets "fetch"
 // together with "open", and then sends one fetch at a time. A fetch is a frame with the flags 1 and 16, whose offset is
 // the number of the fetch. Its data acknowledges the previously fetched frame, if any. The reply is the next frame, or
-// is empty after at most one second. The status "no handler" stops the polling. With a peer of Protocol 3, every opener
+// is empty after at most one second. The status "no handler" stops the polling. Every opener
 // polls until the peer has its own connection to the opener and stops it.
 //
 // # Stream ack
@@ -346,9 +313,9 @@ import (
 // The body of a request to the reserved topic "$outbox".
 //
 //	offset  size  field
-//	     0     1  version, 1; 2 if it is streamed, for a receiver of Protocol 3
+//	     0     1  version, 1; 2 if it is streamed
 //	     1     1  flags, 0
-//	     2     2  the largest reply that the sender accepts, KiB, for a receiver of Protocol 5; 0: it reads no outputs
+//	     2     2  the largest reply that the sender accepts, KiB; 0: it reads no outputs
 //	     4    16  stream, not 0: random
 //	    20     8  acked: the sender knows the outcome of all items up to this one
 //	    28     8  number of the first item: acked + 1; in version 2 at least that
@@ -369,15 +336,14 @@ import (
 //	 …     K  key, with the syntax of a topic
 //	 …     B  body
 //
-// A message with headers is preceded by the byte 3 and a non-empty header block. For a receiver of Protocol 5, the
-// following comes between the headers and the message:
+// A message with headers is preceded by the byte 3 and a non-empty header block. The
+// following may come between the headers and the message:
 //
 //	0     1  4
 //	1     4  attempt, not 0
 //	5     4  the largest output that the sender wants, bytes; 0: none
 //
-// If the receiver supports job IDs, the message may be directly preceded by the byte 5 and the number from the job's ID
-// (8 bytes, not 0).
+// The message may be directly preceded by the byte 5 and the number from the job's ID (8 bytes, not 0).
 //
 // # Outbox job
 //
@@ -403,8 +369,7 @@ import (
 //
 // # Outbox run
 //
-// The body of a request to "$outbox.run", and of its reply. A release that does not support it has no listener on
-// that topic.
+// The body of a request to "$outbox.run", and of its reply.
 //
 //	offset  size  field
 //	     0     1  version, 1

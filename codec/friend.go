@@ -4,7 +4,7 @@ import "github.com/parley-mesh/parley/internal/friend"
 
 // outboxJobFlags holds the parts of an OutboxJob that only Parley's own packages use.
 type outboxJobFlags struct {
-	// Isolated asks the member to run no other job in the same worker. It requires protocol.LevelJobIsolation.
+	// Isolated asks the member to run no other job in the same worker.
 	Isolated bool
 
 	// Strict removes the time limit from the isolation. It is set only together with Isolated.
@@ -12,8 +12,7 @@ type outboxJobFlags struct {
 }
 
 type outboxItemJob struct {
-	// Number is the number in the message's job ID, or 0. It requires protocol.LevelJobIDs. An OutboxJob has
-	// the number in Seq instead.
+	// Number is the number in the message's job ID, or 0. An OutboxJob has the number in Seq instead.
 	Number uint64
 }
 

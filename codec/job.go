@@ -20,7 +20,7 @@ import (
 //	56     1  G, length of group, not 0
 //	57     1  J, length of the job's topic
 //	58     1  flags: 1 unlisted
-//	59     1  place (Protocol 6); 0: none
+//	59     1  place; 0: none
 //	60     F  from; to, topic and key follow
 //	 …     G  group
 //	 …     J  the job's topic
@@ -35,8 +35,7 @@ type Job struct {
 	Unlisted bool          // Group is only a label; the receiver need not belong to it
 
 	// Place is the position, starting at 1, of an outbox job among the jobs with the same ticket. The receiver starts
-	// these jobs in order, and frees each slot before the job's receipt is on disk. Place requires a receiver at
-	// protocol level 6.
+	// these jobs in order, and frees each slot before the job's receipt is on disk.
 	Place uint8
 }
 
@@ -85,7 +84,7 @@ func (j *Job) parseHeader(r *reader) (group, topic uint64) {
 // member, or to release them. The envelope's [Job] specifies the group, the topic and the ticket.
 //
 //	offset  size  field
-//	     0     1  1 wait, 2 release, 3 wait or share (Protocol 3)
+//	     0     1  1 wait, 2 release, 3 wait or share
 //	     1     1  kind of the jobs, 1 to 3
 //	     2     1  slots
 //	     3     …  reserved topic, to the end

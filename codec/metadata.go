@@ -10,8 +10,8 @@ import (
 
 // Metadata is the information that a node gossips about itself.
 //
-// New fields are encoded as tags that begin with "parley/", because older nodes reject a longer array. Only
-// the tag for Revision is reserved. Older nodes list the newer tags as ordinary tags and may set them, so a
+// New fields are encoded as tags that begin with "parley/", because a reader rejects a longer array. Only
+// the tag for Revision is reserved. A node that does not know a tag lists it as an ordinary one and may set it, so a
 // value that cannot be parsed remains in Tags.
 type Metadata struct {
 	Name     string            // node name, see ValidName
@@ -24,7 +24,7 @@ type Metadata struct {
 	Revision uint64            // the revision of the additional services, which a ServiceQuery fetches; 0: there are none
 	Filter   ServiceFilter     // a Bloom filter of the additional services' names; omitted if Revision is 0 or Tags contains "parley/filter"
 
-	Leaf bool       // the node cannot accept inbound connections; releases that predate leaves reject this flag, and so never probe the node
+	Leaf bool       // the node cannot accept inbound connections
 	Home bool       // the node is a home for leaves
 	At   netip.Addr // the node's current address, if it differs from the address that the node started with
 

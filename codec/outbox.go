@@ -45,11 +45,10 @@ type OutboxBatch struct {
 	Items  []OutboxItem
 
 	// Streamed indicates that other batches may be in flight. The receiver holds this batch until the preceding ones
-	// are done, and may process it over several commits. Streamed requires a receiver at protocol level 3.
+	// are done, and may process it over several commits.
 	Streamed bool
 
-	// ReplyKiB is the maximum reply size that the sender accepts, in KiB, or 0 for a reply without Outputs. It requires
-	// a receiver at protocol level 5.
+	// ReplyKiB is the maximum reply size that the sender accepts, in KiB, or 0 for a reply without Outputs.
 	ReplyKiB uint16
 }
 
@@ -64,9 +63,8 @@ type OutboxItem struct {
 	Key   string // the sender's idempotency key; may be empty
 	Body  []byte // nil when empty, after ParseOutboxBatch
 
-	Headers Headers // older releases reject a batch that contains headers
+	Headers Headers
 
-	// The following fields require a receiver at protocol level 5 or later.
 	Attempt   uint32 // the attempt number, starting at 1; 0 if not reported
 	MaxOutput uint32 // size limit in bytes for the handler's output, or 0 to request no output; requires Attempt
 

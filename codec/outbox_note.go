@@ -7,7 +7,7 @@ import (
 
 // OutboxNote qualifies the verdict of an OutboxReply or the state of an OutboxResult.
 //
-// It is encoded as a prefix of the Text field, so that older senders can still parse the answer.
+// It is encoded as a prefix of the Text field.
 type OutboxNote uint8
 
 const (

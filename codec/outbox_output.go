@@ -30,8 +30,7 @@ func (r *reader) outboxOutput() OutboxOutput {
 	return o
 }
 
-// versionWithOutput returns the format version for a reply or result. Without outputs, it is the base version, which
-// every release can read.
+// versionWithOutput returns the format version for a reply or result. Without outputs, it is the base version.
 func versionWithOutput(hasOutput bool) byte {
 	if hasOutput {
 		return outputVersion

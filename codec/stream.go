@@ -17,7 +17,7 @@ type StreamFrame struct {
 	Fetch  bool        // marks a poll for the peer's next frame; with Open, announces that the opener will poll
 	Reset  StreamReset // if not 0, why the stream was reset; Text has details
 	// Window, if not 0, requests a window of 2^Window bytes. In a frame without Data, it releases the credit beyond
-	// Offset instead. It requires protocol level 3.
+	// Offset instead.
 	Window     uint8
 	ToInstance uint64 // the intended instance of the receiver, not 0
 	Offset     uint64 // the position of Data in this direction's byte stream

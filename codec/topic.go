@@ -9,8 +9,7 @@ import (
 // TopicOp is the operation that a [TopicCall] requests.
 type TopicOp uint8
 
-// The values are used on the wire. TopicChainedBatch, the later operations and [TopicHead].Stamp are extended formats,
-// which a publisher sends only to a node that has reported [TopicInterest].Extended.
+// The values are used on the wire.
 const (
 	// TopicFetch registers a publisher. Number is one of TopicFetchPlain, TopicFetchNewcomers and
 	// TopicFetchExtended. The reply is a [TopicInterest].
@@ -26,20 +25,16 @@ const (
 	// an empty reply once it has that revision.
 	TopicNotify
 
-	// TopicBatch carries runs of messages. Number increases with each batch, and only one batch is in flight.
-	// The reply is a topic that the receiver's policy has rejected, if any.
-	TopicBatch
-
-	// TopicCollect asks for the result of the message whose Ack is Number. The reply is one [TopicOutcome], or empty if
-	// the result was discarded. If the handler failed, the call returns its error.
-	TopicCollect
+	_ // 4 and 5 are not used
+	_
 
 	// TopicJob carries one run for a group: either one message or a gap. Number counts the messages dropped
 	// before it.
 	TopicJob
 
-	// TopicChainedBatch is like TopicBatch, but the receiver processes it after the batch numbered Previous,
-	// so several batches can be in flight. The publisher collects the results with TopicAwaitResults.
+	// TopicChainedBatch carries runs of messages. Number increases with each batch. The receiver processes it after
+	// the batch numbered Previous, so several batches can be in flight. The reply is a topic that the receiver's policy
+	// has rejected, if any. The publisher collects the results with TopicAwaitResults.
 	TopicChainedBatch
 
 	// TopicAwaitResults confirms the first Number results, and waits for more. The reply is a [TopicResults].
@@ -49,17 +44,15 @@ const (
 	TopicFetchChanges
 )
 
-// The values of Number in TopicFetch and TopicLease. A release without the extended formats treats
-// TopicFetchExtended as TopicFetchNewcomers, so the reply shows which formats the receiver supports.
+// The values of Number in TopicFetch and TopicLease.
 const (
 	TopicFetchPlain     = iota // request only the interest
 	TopicFetchNewcomers        // also request the new subscribers that announced themselves to the receiver, a rendezvous node
-	TopicFetchExtended         // like TopicFetchNewcomers, and the sender supports the extended formats
+	TopicFetchExtended         // like TopicFetchNewcomers, with a reply in the extended form
 )
 
 // A publisher sets a job's To to TopicJobReportsSkip to learn whether its count of dropped messages arrived. A member
-// that skips such a job replies with the single byte TopicJobSkipped instead of rejecting it. This requires
-// [LinksProtocol].
+// that skips such a job replies with the single byte TopicJobSkipped instead of rejecting it.
 const (
 	TopicJobReportsSkip = 1
 	TopicJobSkipped     = 1
@@ -78,13 +71,13 @@ const (
 // is a length byte followed by that many bytes:
 //
 //	call  version:1 op:1 from:8 to:8 number:8, and for
-//	      TopicBatch, TopicJob  run*
+//	      TopicJob              run*
 //	      TopicChainedBatch     previous:8 run*
 //	      TopicFetchChanges     newcomers:1 lease-ms:4
 //	run   kind:1 topic:text headers ack:v after:v through:v [stamp:8] count:4 (length:v body)*
 //
 // Bit 0x80 of kind indicates that a stamp is present. A gap has no bodies. In a job, to:8 is split into timeout-ms:4
-// to:4, both of which members below [LinksProtocol] ignore.
+// to:4.
 type TopicCall struct {
 	Op       TopicOp
 	From, To uint64 // the instance IDs of the sender and receiver; in a job, To is 0 or TopicJobReportsSkip
@@ -119,9 +112,7 @@ func ParseTopicCall(b []byte) (TopicCall, error) {
 	r := newReader("topic call", b)
 	c := TopicCall{Op: TopicOp(r.uint(1)), From: r.uint(8), To: r.uint(8), Number: r.uint(8)}
 	switch c.Op {
-	case TopicFetch, TopicLease, TopicIntroduce, TopicNotify, TopicCollect, TopicAwaitResults:
-	case TopicBatch:
-		c.Runs = r.rest()
+	case TopicFetch, TopicLease, TopicIntroduce, TopicNotify, TopicAwaitResults:
 	case TopicJob:
 		c.Timeout = time.Duration(c.To>>32) * time.Millisecond
 		c.To = uint64(uint32(c.To))

@@ -19,7 +19,7 @@ const (
 //
 // Revisions begin at 1, so a first byte of 0 marks the extended form.
 type TopicInterest struct {
-	Extended  bool   // the node supports the extended formats; set only in replies to publishers that also support them
+	Extended  bool   // the reply has the extended form, which includes Since
 	Since     uint64 // if not 0, Selectors has only the changes after this revision; needs Extended
 	Revision  uint64
 	MaxCall   int // size limit in bytes for calls to the node, and for this reply

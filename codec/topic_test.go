@@ -34,7 +34,7 @@ func checkGolden[T any](t *testing.T, name string, value T, encoded []byte, pars
 
 func TestGoldenTopics(t *testing.T) {
 	for name, c := range map[string]TopicCall{
-		"topic-call-batch":   {Op: TopicBatch, From: 1, To: 2, Number: 3, Runs: encodeRuns(ackedRun, gapRun)},
+		"topic-call-batch":   {Op: TopicChainedBatch, From: 1, To: 2, Number: 3, Runs: encodeRuns(ackedRun, gapRun)},
 		"topic-call-chained": {Op: TopicChainedBatch, From: 1, To: 2, Number: 9, Previous: 3, Runs: encodeRuns(stampedRun)},
 		"topic-call-changes": {Op: TopicFetchChanges, From: 1, To: 2, Number: 9, Newcomers: true, Lease: 6 * time.Second},
 		"topic-call-job":     {Op: TopicJob, From: 1, To: TopicJobReportsSkip, Number: 3, Timeout: time.Minute, Runs: encodeRuns(gapRun)},

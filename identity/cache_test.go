@@ -6,6 +6,8 @@ import (
 	"path/filepath"
 	"testing"
 	"time"
+
+	"github.com/parley-mesh/parley/internal/friend"
 )
 
 func TestPeriodChangesWhenClockCrossesABound(t *testing.T) {
@@ -41,7 +43,7 @@ func TestReloadOfUnchangedFilesParsesNothing(t *testing.T) {
 		t.Fatal(err)
 	}
 	reload()
-	if _, err := id.Known("other 1"); !errors.Is(err, ErrRevoked) {
+	if _, err := friend.Of(id).Known("other 1"); !errors.Is(err, ErrRevoked) {
 		t.Errorf("after the file changed: got %v, want ErrRevoked", err)
 	}
 }

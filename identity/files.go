@@ -8,9 +8,8 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"runtime"
 
-	"github.com/parley-mesh/parley/internal/auth/fileerr"
+	"github.com/parley-mesh/parley/internal/auth/secretfile"
 	"github.com/parley-mesh/parley/internal/storage/fsutil"
 )
 
@@ -54,22 +53,8 @@ func (id *Identity) readList(name string, existed bool) ([]byte, error) {
 	return b, nil
 }
 
-func checkSecret(path string) error {
-	info, err := os.Stat(path)
-	if err != nil {
-		return err
-	}
-	switch {
-	case info.Mode().Perm()&0o007 == 0 || runtime.GOOS == "windows":
-		return nil
-	case info.IsDir() || info.Mode()&fs.ModeDevice != 0: // do not suggest chmod, which would be harmful here
-		return fmt.Errorf("%s is a directory or a device; specify the file that contains the key", path)
-	}
-	return fileerr.WithRemedy(fmt.Errorf("%s is readable or writable by all users (mode %#o); run: chmod 600 %s", path, info.Mode().Perm(), path))
-}
-
 func readSecret(dir, name string) ([]byte, error) {
-	if err := checkSecret(filepath.Join(dir, name)); err != nil {
+	if err := secretfile.Check(filepath.Join(dir, name)); err != nil {
 		return nil, err
 	}
 	return read(dir, name, false)

@@ -131,7 +131,7 @@ func FuzzNames(f *testing.F) {
 				t.Errorf("the units %q and %q were parsed as the tag %s", one, other, unit)
 			}
 		}
-		if again, err := ParsePeer(p.String()); err != nil || !reflect.DeepEqual(again, p) {
+		if again, err := parsePeer(p.String()); err != nil || !reflect.DeepEqual(again, p) {
 			t.Errorf("%+v is formatted as %q, which parses as %+v, %v", p, p, again, err)
 		}
 	})

@@ -17,6 +17,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/parley-mesh/parley/internal/friend"
 )
 
 // issueNodes creates a CA and an identity directory for each node. It returns the CA and the directories by node name.
@@ -137,7 +139,7 @@ func TestExpiredNodeStillLoadsRevocations(t *testing.T) {
 		if changed, err := id.Reload(); !changed || err != nil {
 			t.Fatal(changed, err)
 		}
-		if _, err := id.Known("node2 4f2a"); !errors.Is(err, ErrRevoked) {
+		if _, err := friend.Of(id).Known("node2 4f2a"); !errors.Is(err, ErrRevoked) {
 			t.Errorf("Known(node2): got %v, want ErrRevoked", err)
 		}
 		if _, err := Load(id.Dir()); !errors.Is(err, ErrExpired) {
@@ -156,7 +158,7 @@ func TestRevokedNodeStillLoadsRevocations(t *testing.T) {
 	if changed, err := one.Reload(); !changed || err != nil {
 		t.Error(changed, err)
 	}
-	if _, err := one.Known(two.current.Load().self.String()); !errors.Is(err, ErrRevoked) {
+	if _, err := friend.Of(one).Known(two.current.Load().self.String()); !errors.Is(err, ErrRevoked) {
 		t.Error(err)
 	}
 	if _, err := Load(dirs["node1"]); !errors.Is(err, ErrRevoked) {
@@ -182,7 +184,7 @@ func TestEmptyOrDeletedFileKeepsPreviousRules(t *testing.T) {
 		if changed, err := id.Reload(); changed || err == nil || !strings.Contains(err.Error(), path) {
 			t.Errorf("Reload = %v, %v; want false and an error that names the file", changed, err)
 		}
-		if _, err := id.Known("node2 4f2a"); !errors.Is(err, ErrRevoked) {
+		if _, err := friend.Of(id).Known("node2 4f2a"); !errors.Is(err, ErrRevoked) {
 			t.Errorf("Known(node2): got %v, want ErrRevoked", err)
 		}
 		if id.Allows(&Peer{Name: "node4"}, "send", "x") {
@@ -207,7 +209,7 @@ func TestEmptyOrDeletedFileKeepsPreviousRules(t *testing.T) {
 	if changed, err := id.Reload(); !changed || err != nil {
 		t.Error(changed, err)
 	}
-	if _, err := id.Known("node2 4f2a"); err != nil {
+	if _, err := friend.Of(id).Known("node2 4f2a"); err != nil {
 		t.Error(err)
 	}
 }

@@ -13,6 +13,9 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/parley-mesh/parley/internal/friend"
+	"github.com/parley-mesh/parley/internal/storage/fsutil"
 )
 
 func noError[T any](v T, err error) T {
@@ -58,7 +61,7 @@ func TestFilesFromWindowsEditors(t *testing.T) {
 		}
 	}
 	id := load(t, dirs["a"])
-	if _, err := id.Known("b 1"); !errors.Is(err, ErrRevoked) || !id.Allows(&Peer{Name: "c"}, "send", "t") {
+	if _, err := friend.Of(id).Known("b 1"); !errors.Is(err, ErrRevoked) || !id.Allows(&Peer{Name: "c"}, "send", "t") {
 		t.Errorf("revoked and policy were misread: %v", err)
 	}
 }
@@ -70,7 +73,7 @@ func TestIssuerInTheWrongFile(t *testing.T) {
 	root, _ := issueNodes(t, "root")
 	path := filepath.Join(dirs["a"], FileCertificate)
 	chain := bytes.Join([][]byte{noError(os.ReadFile(path)), encodePEM(pemCertificate, issuer.cert.Raw)}, nil)
-	err := errors.Join(Replace(path, 0o644, chain), Replace(filepath.Join(dirs["a"], FileAuthority), 0o644, encodePEM(pemCertificate, root.cert.Raw)))
+	err := errors.Join(fsutil.WriteFile(path, 0o644, chain), fsutil.WriteFile(filepath.Join(dirs["a"], FileAuthority), 0o644, encodePEM(pemCertificate, root.cert.Raw)))
 	if err != nil {
 		t.Fatal(err)
 	}

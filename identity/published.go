@@ -200,3 +200,40 @@ func (s *state) readPublished(dir string, before *state) {
 	}
 	s.setPublished(lists)
 }
+
+// Published returns the published revocation lists that are in effect, or nil if there are none. The caller
+// must not modify the result.
+func (x *identityAPI) Published() []byte { return x.id.current.Load().signed }
+
+// AcceptPublished applies revocation lists from [Authority.SignRevoked], unless newer ones are already in
+// effect, and reports whether anything changed. A change is signaled through [Identity.Changed], but is not
+// written to disk.
+//
+// Errors: [ErrNotSigned], or an error for a malformed list. Valid lists in the same input are still applied.
+func (x *identityAPI) AcceptPublished(signed []byte) (changed bool, err error) {
+	id := x.id
+	id.mu.Lock()
+	defer id.mu.Unlock()
+	old := id.current.Load()
+	lists, err := old.published.with(signed, old.cluster, old.authorities)
+	if bytes.Equal(lists.encode(), old.signed) {
+		return false, err
+	}
+	s := id.newState(old.files)
+	s.setPublished(lists)
+	id.current.Store(s)
+	close(old.replaced)
+	return true, err
+}
+
+// HasPublished reports whether every revocation list in signed is also in lists. Both have the format that
+// Published returns. It does not verify signatures, or use its receiver.
+func (*identityAPI) HasPublished(lists, signed []byte) bool {
+	has, wanted := blocks(bytes.TrimPrefix(lists, []byte("\ufeff")), pemPublished), blocks(signed, pemPublished)
+	for _, raw := range wanted {
+		if !slices.ContainsFunc(has, func(other []byte) bool { return bytes.Equal(other, raw) }) {
+			return false
+		}
+	}
+	return len(wanted) > 0
+}

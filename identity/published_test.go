@@ -12,6 +12,8 @@ import (
 	"testing"
 	"testing/synctest"
 
+	"github.com/parley-mesh/parley/internal/friend"
+	"github.com/parley-mesh/parley/internal/storage/fsutil"
 	"github.com/parley-mesh/parley/internal/testutil/fuzzing"
 )
 
@@ -29,7 +31,7 @@ func wantRejected(t *testing.T, id *Identity, want ...string) {
 	t.Helper()
 	var got []string
 	for _, name := range []string{"b", "c"} {
-		if _, err := id.Known(name + " 1"); errors.Is(err, ErrRevoked) {
+		if _, err := friend.Of(id).Known(name + " 1"); errors.Is(err, ErrRevoked) {
 			got = append(got, name)
 		}
 	}
@@ -40,7 +42,7 @@ func wantRejected(t *testing.T, id *Identity, want ...string) {
 
 func putFile(t *testing.T, dir, name string, b []byte) {
 	t.Helper()
-	if err := Replace(filepath.Join(dir, name), 0o644, b); err != nil {
+	if err := fsutil.WriteFile(filepath.Join(dir, name), 0o644, b); err != nil {
 		t.Fatal(err)
 	}
 }
@@ -66,17 +68,17 @@ func TestPublishedListIsNeverRolledBack(t *testing.T) {
 			changes bool
 			want    string
 		}{{first, true, "b"}, {first, false, "b"}, {second, true, "c"}, {first, false, "c"}, {nil, false, "c"}} {
-			if changed, err := id.AcceptPublished(step.list); changed != step.changes || err != nil {
+			if changed, err := friend.Of(id).AcceptPublished(step.list); changed != step.changes || err != nil {
 				t.Errorf("step %d: AcceptPublished = %v, %v; want %v, nil", i, changed, err, step.changes)
 			}
 			wantRejected(t, id, step.want)
 		}
 		<-news
 		putFile(t, dirs["a"], FilePublished, first)
-		if mustReload(t, id) || !HasPublished(id.Published(), second) || HasPublished(id.Published(), first) {
+		if mustReload(t, id) || !new(identityAPI).HasPublished(friend.Of(id).Published(), second) || new(identityAPI).HasPublished(friend.Of(id).Published(), first) {
 			t.Error("a file with an older list replaced the newer list")
 		}
-		if got := a.Revoked(id.Published()); !slices.Equal(got, []string{"node:c"}) {
+		if got := a.Revoked(friend.Of(id).Published()); !slices.Equal(got, []string{"node:c"}) {
 			t.Errorf("got entries %q, want node:c", got)
 		}
 	})
@@ -97,7 +99,7 @@ func TestPublishedListCannotBeForged(t *testing.T) {
 		member := &Authority{cluster: "shop", cert: a.cert, key: id.current.Load().chain.PrivateKey.(crypto.Signer)}
 		ofOtherCluster := &Authority{cluster: "other", cert: a.cert, key: a.key}
 		for _, forger := range []*Authority{stranger, member, ofOtherCluster} {
-			if changed, err := id.AcceptPublished(signed(t, forger, "node:b")); changed || !errors.Is(err, ErrNotSigned) {
+			if changed, err := friend.Of(id).AcceptPublished(signed(t, forger, "node:b")); changed || !errors.Is(err, ErrNotSigned) {
 				t.Errorf("%s: AcceptPublished = %v, %v; want false and ErrNotSigned", kind, changed, err)
 			}
 		}
@@ -106,11 +108,11 @@ func TestPublishedListCannotBeForged(t *testing.T) {
 		for i := range raw {
 			altered := bytes.Clone(raw)
 			altered[i] ^= 1
-			if changed, err := id.AcceptPublished(encodePEM(pemPublished, altered)); changed || err == nil {
+			if changed, err := friend.Of(id).AcceptPublished(encodePEM(pemPublished, altered)); changed || err == nil {
 				t.Fatalf("%s: a list with byte %d modified was accepted", kind, i)
 			}
 		}
-		if _, err := id.AcceptPublished(genuine); err != nil {
+		if _, err := friend.Of(id).AcceptPublished(genuine); err != nil {
 			t.Error(err)
 		}
 		wantRejected(t, id, "b")
@@ -146,11 +148,11 @@ func TestEachCAHasSeparateList(t *testing.T) {
 	}
 	putFile(t, dirs["a"], FileAuthority, append(encodePEM(pemCertificate, old.cert.Raw), trusted...))
 	id := load(t, dirs["a"])
-	if _, err := id.AcceptPublished(append(signed(t, old, "node:b"), signed(t, next, "node:c")...)); err != nil {
+	if _, err := friend.Of(id).AcceptPublished(append(signed(t, old, "node:b"), signed(t, next, "node:c")...)); err != nil {
 		t.Fatal(err)
 	}
 	wantRejected(t, id, "b", "c")
-	putFile(t, dirs["a"], FilePublished, id.Published())
+	putFile(t, dirs["a"], FilePublished, friend.Of(id).Published())
 	putFile(t, dirs["a"], FileAuthority, trusted)
 	mustReload(t, id)
 	wantRejected(t, id, "c")

@@ -102,3 +102,23 @@ func signedDigest(cluster, purpose string, message [][]byte) []byte {
 	}
 	return h.Sum(nil)
 }
+
+// SealSize returns the maximum size in bytes of a full seal made with the current certificate.
+func (x *identityAPI) SealSize() int {
+	s := x.id.current.Load()
+	signature := ed25519.SignatureSize
+	if _, ec := s.leaf.PublicKey.(*ecdsa.PublicKey); ec {
+		signature = maxECDSA
+	}
+	return sealHead + len(s.compact) + signature
+}
+
+// Sealer verifies the certificate in a seal and returns the node that it identifies. It does not verify the signature.
+// Use it to recheck a seal cheaply after [Identity.Open] has accepted it once.
+//
+// Errors: [*PeerError].
+func (x *identityAPI) Sealer(seal []byte) (*Peer, error) {
+	s := x.id.current.Load()
+	c, _, err := x.id.sealer(s, seal)
+	return c.peer, err
+}

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/parley-mesh/parley/internal/auth/secretfile"
 	"github.com/parley-mesh/parley/internal/storage/fsutil"
 )
 
@@ -28,7 +29,7 @@ func (id *Identity) currentInputs() inputs {
 	if err != nil {
 		return inputs{} // force a reload; the files may be readable even if the directory is not
 	}
-	fmt.Fprintln(h, checkSecret(filepath.Join(id.dir, FileKey)))
+	fmt.Fprintln(h, secretfile.Check(filepath.Join(id.dir, FileKey)))
 	for _, entry := range entries {
 		name := entry.Name()
 		fmt.Fprintf(h, "%q\n", name)

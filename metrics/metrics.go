@@ -25,15 +25,15 @@ package metrics
 import (
 	"errors"
 
-	"github.com/prometheus/client_golang/prometheus"
-
 	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/net/underlay"
 	"github.com/parley-mesh/parley/sp"
 	"github.com/parley-mesh/parley/status"
 	"github.com/parley-mesh/parley/unicast"
+	"github.com/prometheus/client_golang/prometheus"
 )
 
 // Collector returns a collector for the metrics of a node. The number of series does not grow with the number
@@ -118,7 +118,7 @@ func (c *collector) addCluster(node *cluster.Node) {
 	ages := c.histogram("parley_gossip_age_seconds", "Propagation delay of changes to members' signed records, including clock skew.")
 	c.add(func(ch sink) {
 		info(ch, 1, node.Name())
-		away(ch, float64(len(underlay.InspectorOf(node.Router()).Away())))
+		away(ch, float64(len(underlay.InspectorOf(friend.Of(node).Router()).Away())))
 		var failing float64
 		for _, s := range node.Seeds() {
 			if s.Err != nil && !errors.Is(s.Err, cluster.ErrSelf) {
@@ -127,7 +127,7 @@ func (c *collector) addCluster(node *cluster.Node) {
 		}
 		seeds(ch, failing)
 		if node.Identity() != nil {
-			ages(ch, node.GossipAges())
+			ages(ch, friend.Of(node).GossipAges())
 		}
 	})
 }
@@ -150,9 +150,9 @@ func (c *collector) addMail(mail *unicast.Messenger) {
 	sending := c.histogram("parley_send_seconds", "Duration of calls, regardless of outcome.", "kind")
 	handling := c.histogram("parley_handler_seconds", "Duration of handlers.", "kind")
 	for _, kind := range []codec.Kind{codec.KindPush, codec.KindSend, codec.KindRequest} {
-		mail.Timings(kind) // the first call enables timing
+		friend.Of(mail).Timings(kind) // the first call enables timing
 		c.add(func(ch sink) {
-			calls, handlers := mail.Timings(kind)
+			calls, handlers := friend.Of(mail).Timings(kind)
 			handling(ch, handlers, kind.String())
 			if kind != codec.KindPush {
 				sending(ch, calls, kind.String())

@@ -84,7 +84,6 @@ var mailRows = []statstable.Row{
 	{"unreadable_total", "{reason:NotUnderstood,Foreign}", "Received messages without a valid envelope."},
 	{"cancellations_received_total", "Canceled", "Cancellations received."},
 	{"cancellations_unsent_total", "CancelsUnsent", "Cancellations that did not reach the peer."},
-	{"headers_dropped_total", "HeadersDropped", "Attempts sent without their headers, to or through an older release."},
 	{"accepted_lost_total", "AcceptedLost", "Accepted messages still queued when the Messenger closed."},
 	{"calls_shed_total", "Shed", "Sends and requests that this node rejected because their receiver was overloaded."},
 	{"calls_in_flight", "InFlight", "Calls in progress."},

@@ -12,6 +12,7 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/net/fairlimit"
 	"github.com/parley-mesh/parley/internal/net/sockerr"
 )
@@ -113,7 +114,7 @@ func (n *Network) admit(c *Conn, request codec.DialRequest) (*listener, codec.Di
 	peer := c.certified()
 	if !n.mayDial(peer, request.Listener) {
 		n.count(&n.stats.Refused.Forbidden)
-		n.mail.NoteForbidden(peer.Name, "dial", request.Listener)
+		friend.Of(n.mail).NoteForbidden(peer.Name, "dial", request.Listener)
 		n.log.Warn("connection rejected by the policy", "peer", peer.Name, "listener", request.Listener)
 		return nil, codec.DialAnswer{Status: codec.DialForbidden}
 	}

@@ -5,7 +5,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/parley-mesh/parley/sp"
+	"github.com/parley-mesh/parley/internal/net/tcp"
+	"github.com/parley-mesh/parley/internal/net/underlay"
 )
 
 // activeRate is the rate in bytes per second above which TCP acknowledgments show that the peer is alive. The kernel of
@@ -32,7 +33,7 @@ func (c *Conn) lastActive() time.Time {
 	if elapsed < watchInterval/2 { // too short to measure a rate
 		return m.moved
 	}
-	received, progress := c.received.Load(), sp.ProgressOf(c.socket)
+	received, progress := c.received.Load(), c.progress()
 	taken := progress.Acknowledged - min(m.acknowledged, progress.Acknowledged)
 	isSlowTransfer := taken > 0 && progress.Pending > 0
 	isFastTransfer := !c.spliced && float64(taken) >= activeRate*elapsed.Seconds()
@@ -54,4 +55,10 @@ func (n *Network) lastActivity(node string, instance uint64) (last time.Time) {
 		}
 	}
 	return last
+}
+
+// progress reports how much of the written data has been transferred. It is zero if that is unknown.
+func (c *Conn) progress() underlay.Progress {
+	progress, _ := tcp.Progress(c.socket)
+	return progress
 }

@@ -33,7 +33,7 @@ var (
 	// ErrClosing means that the node is shutting down.
 	ErrClosing error = &sharedError{"the node is shutting down", unicast.ErrClosing}
 
-	// ErrUnsupported means that the node runs a release that does not support connections, or has no Network.
+	// ErrUnsupported means that the node has no Network.
 	ErrUnsupported = errors.New("the node does not accept connections")
 
 	// ErrLost is wrapped in the error from Read or Write if the connection broke without being closed

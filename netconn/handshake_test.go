@@ -14,6 +14,7 @@ import (
 	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/net/underlay"
 	"github.com/parley-mesh/parley/netconn"
 	"github.com/parley-mesh/parley/parleytest"
@@ -22,7 +23,7 @@ import (
 // dialBare opens a raw connection to a node's connection service, without starting the handshake.
 func dialBare(t *testing.T, from *parley.Node, to string) net.Conn {
 	member, _ := from.Cluster.Member(to)
-	paths, host := underlay.PathsOf(from.Cluster.Router()), netip.MustParseAddrPort(member.Addr).Addr()
+	paths, host := underlay.PathsOf(friend.Of(from.Cluster).Router()), netip.MustParseAddrPort(member.Addr).Addr()
 	conn, err := underlay.DialConnections(t.Context(), paths, to, host, underlay.DialOptions{})
 	must(t, err)
 	return conn
@@ -65,7 +66,7 @@ func TestListenerMustBeTheNamedNode(t *testing.T) {
 	simulateSecured(t, func(t *testing.T, c *parleytest.Cluster) {
 		a, b, m := start(c, "a"), start(c, "b"), start(c, "m")
 		b.Net.Close()
-		port := underlay.ListenConnections(b.Cluster.Router())
+		port := underlay.ListenConnections(friend.Of(b.Cluster).Router())
 		defer port.Close()
 		for range 2 { // the dial may be retried once
 			go func() {

@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/internal/net/underlay"
-	"github.com/parley-mesh/parley/sp"
 )
 
 // A closed socket responds to incoming data with a reset, and then drops its own unsent data. A closed Conn therefore
@@ -98,7 +97,7 @@ func (c *Conn) deliveryState() delivery {
 // hasUndelivered reports whether any application data of a closed Conn is known not to have reached the next hop.
 func (c *Conn) hasUndelivered() bool {
 	// Read this before the delivery state, so that endSize is set if pending includes the FIN.
-	pending := sp.ProgressOf(c.socket).Pending
+	pending := c.progress().Pending
 	d := c.deliveryState()
 	return d.abandoned || c.records.holding.Load() || pending > d.endSize
 }
@@ -107,18 +106,18 @@ func (c *Conn) hasUndelivered() bool {
 // the peer has acknowledged nothing for Config.Linger.
 func (c *Conn) awaitDelivery(graceful bool, written <-chan struct{}) bool {
 	var (
-		progress  = sp.ProgressOf(c.socket)
+		progress  = c.progress()
 		moved     = time.Now()
 		discarded int // incoming bytes dropped after the next hop acknowledged all outgoing data
 	)
 	// Wait for the peer's close if the connection is relayed, or if the kernel does not report acknowledgments.
-	needsProof := graceful && (c.spliced || progress == sp.Progress{})
+	needsProof := graceful && (c.spliced || progress == underlay.Progress{})
 	for interval := lingerPollMin; ; interval = min(2*interval, lingerPollMax) {
 		n, peerEnded := c.discard(interval)
 		if peerEnded && c.awaitEndedPeer(written, interval) {
 			return true
 		}
-		if now := sp.ProgressOf(c.socket); now.Acknowledged != progress.Acknowledged {
+		if now := c.progress(); now.Acknowledged != progress.Acknowledged {
 			progress, moved = now, time.Now()
 		}
 		idle := time.Since(moved)

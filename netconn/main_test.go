@@ -16,6 +16,7 @@ import (
 	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/storage/fsutil"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/netconn"
 	"github.com/parley-mesh/parley/parleytest"
@@ -66,7 +67,7 @@ func (a *authority) issue(name string, leaf identity.Leaf) parley.Config {
 }
 
 func (a *authority) write(name, file, text string) {
-	must(a.t, identity.Replace(filepath.Join(a.dir, name, file), 0o600, []byte(text+"\n")))
+	must(a.t, fsutil.WriteFile(filepath.Join(a.dir, name, file), 0o600, []byte(text+"\n")))
 }
 
 // change replaces a file in a running node's identity directory, and makes the node reload it.

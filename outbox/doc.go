@@ -125,9 +125,7 @@
 //   - An Inbox restored from a backup loses the messages that it acknowledged after the backup. Both nodes log the
 //     loss and count it as Missed.
 //   - An Outbox restored from a backup may redeliver the messages in the backup with a different Message.ID. It loses
-//     the messages, results and idempotency keys stored after the backup. If the receiver runs release 0.4 or earlier,
-//     which does not record skipped messages, a message in the backup that was later abandoned or removed can be
-//     reported as done.
+//     the messages, results and idempotency keys stored after the backup.
 //   - If an Inbox's record of a sender's progress is damaged, that sender resends its unacknowledged messages with a
 //     different Message.ID.
 //   - Damage to the newer of bbolt's two meta pages is indistinguishable from a crash during a commit, so the last
@@ -177,7 +175,7 @@
 // Several batches can be in flight to a node, and their size adapts to the speed of the link and the handler. A batch
 // never times out while data is being transferred. It is resent after a broken connection, or if the receiver did not
 // accept all of it. The receiver discards a batch that has been queued for a second, because the sender may have
-// removed its messages in the meantime. A node that runs an earlier release receives one batch at a time.
+// removed its messages in the meantime.
 //
 // # Storage and wire formats
 //

@@ -18,7 +18,7 @@ var (
 	ErrNotNow = inbox.ErrNotNow
 
 	// ErrNever is returned by a Handler to report a permanent failure. The message becomes a dead letter
-	// immediately. A sender whose release predates ErrNever counts an ordinary failure.
+	// immediately.
 	ErrNever = inbox.ErrNever
 
 	// ErrRemoved is the cancellation cause of a Handler's context when the sender has removed the message.
@@ -60,8 +60,6 @@ var (
 // NotNowFor returns an [ErrNotNow] that requests the next attempt after d, with a minimum of 100 ms. A message
 // for a group becomes a delayed job until then. A message for a node stays at the head of its queue and blocks
 // later messages.
-//
-// A sender whose release predates NotNowFor treats it as ErrNotNow.
 func NotNowFor(d time.Duration) error { return notNowFor(d) }
 
 type notNowFor time.Duration

@@ -17,8 +17,8 @@ import (
 
 // A record is a message on disk. It is stored under its sequence number in the queue of its receiver.
 //
-// A record is written in the oldest format that can represent it, so that an older release can read every message
-// that it is able to deliver. The layouts, with field sizes in bytes, are:
+// A record is written in the oldest format that can represent it.
+// The layouts, with field sizes in bytes, are:
 //
 //	format 1   header:5 stream:16 put:8 ttl:8 expires:8 topic-length:1 key-length:1 topic key body
 //	format 2   has recordExtended, and flags:1 headers before the body
@@ -83,8 +83,7 @@ func recordFormat(value []byte) int {
 }
 
 // checksumScope returns the version for a record's header, and the key that the record's checksum covers in addition to
-// the content. The key differs for each format, so that an older release sees a newer record as damaged instead of
-// misreading it.
+// the content. The key differs for each format, so that a record cannot be misread as one of another format.
 func (id ID) checksumScope(value []byte) (version byte, key string) {
 	switch recordFormat(value) {
 	case 1:
@@ -252,7 +251,7 @@ func (r *record) item(now instant) codec.OutboxItem {
 	return it
 }
 
-// itemWithAttempt is like item, but adds the fields that require protocol.LevelJobResults.
+// itemWithAttempt is like item, but adds the attempt number and the size limit of the result.
 func (r *record) itemWithAttempt(now instant, earlierStarts uint32, maxResult int) codec.OutboxItem {
 	it := r.item(now)
 	it.Attempt = earlierStarts + 1

@@ -8,6 +8,7 @@ import (
 
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/protocol"
+	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -48,7 +49,7 @@ type backlogKey struct {
 }
 
 // A backlog lists a topic's messages that are ready to send and have the same routing constraints. It offers them to
-// the Messenger through a unicast.Feed. Outbox.mu guards it.
+// the Messenger through a wiring.Feed. Outbox.mu guards it.
 type backlog struct {
 	key        backlogKey
 	topicState *topicState
@@ -68,7 +69,7 @@ type dueMessage struct {
 }
 
 type openFeed struct {
-	feed    *unicast.Feed
+	feed    wiring.Feed
 	offered int // messages offered to the feed and not yet pulled
 }
 
@@ -143,9 +144,9 @@ func (p *pool) openFeedLocked(b *backlog) {
 		return
 	}
 	s := new(openFeed)
-	s.feed = p.o.groups.Feed(unicast.FeedConfig{
+	s.feed = p.o.groups.Feed(wiring.FeedConfig{
 		Group: p.q.node, Topic: b.topicState.topic, Reserved: protocol.TopicOutboxJob, Avoid: p.avoidedByLocked(b), Stored: true, NotAhead: b.key.crashSensitive,
-		Pull: func(claim *unicast.Claim) { p.pull(b, s, claim) },
+		Pull: func(claim wiring.Claim) { p.pull(b, s, claim) },
 	})
 	b.supply = s
 	p.feeds++
@@ -178,7 +179,7 @@ func (p *pool) refreshLocked(ts *topicState) {
 
 // pull sends the oldest message of b to a member that has reserved a slot. Choosing the message this late makes
 // messages start in order, whichever member becomes free first.
-func (p *pool) pull(b *backlog, s *openFeed, claim *unicast.Claim) {
+func (p *pool) pull(b *backlog, s *openFeed, claim wiring.Claim) {
 	o := p.o
 	o.mu.Lock()
 	var t *task

@@ -19,7 +19,7 @@ import (
 //
 // If a handler is running for the message, Remove cancels its context with the cause [ErrRemoved] and sets
 // Entry.Cancelled. It does not wait for the handler to return. The handler keeps running if the receiver does
-// not respond within two seconds, or if its release predates cancellation. For a group member, the
+// not respond within two seconds. For a group member, the
 // cancellation is retried in the background until the member responds or this Outbox stops delivering. An
 // agent that has passed the message to a remote client responds only once that client has stopped handling it.
 //

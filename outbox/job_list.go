@@ -11,7 +11,6 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 	"github.com/parley-mesh/parley/outbox/internal/kv"
 )
 
@@ -118,7 +117,7 @@ func (o *Outbox) entry(tx kv.Tx, s stored) Entry {
 		e.Text = problem
 	default:
 		e.Behind = queued(tx, head).jobID()
-		e.Text = fmt.Sprintf(wiretext.Behind+"%v: %s", e.Behind, problem)
+		e.Text = fmt.Sprintf("behind %v: %s", e.Behind, problem)
 	}
 	return e
 }

@@ -114,7 +114,7 @@ func outputsCost(outputs ...codec.OutboxOutput) (size int64) {
 	return size
 }
 
-const whyNoOutput = "the receiver sent no result: its release does not support results, it had no space to store this one, or this outbox was restored from a backup"
+const whyNoOutput = "the receiver sent no result: it had no space to store it, or this outbox was restored from a backup"
 
 func (c *change) delivered(s stored, failures uint32, output *codec.OutboxOutput) {
 	c.dequeue(s)

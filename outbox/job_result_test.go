@@ -13,14 +13,13 @@ import (
 
 	"go.etcd.io/bbolt"
 
-	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/internal/testutil/fuzzing"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/outbox/internal/inbox"
 	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
-var forJobs = Config{noSync: true, plainProtocol: protocol.LevelJobResults}
+var forJobs = Config{noSync: true}
 
 // echo returns the body as the result, and rejects the body "bad".
 func echo(_ context.Context, tx *Tx, m Message) error {

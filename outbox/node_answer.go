@@ -21,8 +21,8 @@ type answer struct {
 
 func (a *answer) isComplete() bool { return a.Verdict == codec.OutboxTaken && a.Last >= a.last }
 
-// attemptsNever is a bit in state.attempts that records that the handler returned ErrNever. An older release reads it
-// as a count above the attempt limit.
+// attemptsNever is a bit in state.attempts that records that the handler returned ErrNever. It puts the count
+// above any attempt limit.
 const attemptsNever = 1 << 31
 
 var errInvalidReply = errors.New("the receiver's response is invalid")

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/limit/budget"
 	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/outbox/internal/delivery"
@@ -13,9 +14,8 @@ import (
 )
 
 // A carrier is the transport over which a flight sends batches to one receiver. It returns the replies in order.
-// *unicast.Pipeline implements and documents the methods, and plainCarrier adapts any other Sender.
+// wiring.Pipeline implements and documents the methods, and plainCarrier adapts any other Sender.
 type carrier interface {
-	Protocol() int
 	HasRoom() bool
 	BatchSize() int
 	Send(ctx context.Context, body []byte) error
@@ -26,9 +26,9 @@ type carrier interface {
 
 func (o *Outbox) openCarrier(q *queue) (carrier, error) {
 	if o.mail == nil {
-		return &plainCarrier{sender: o.sender, q: q, protocol: o.cfg.plainProtocol}, nil
+		return &plainCarrier{sender: o.sender, q: q}, nil
 	}
-	p, err := o.mail.Pipeline(o.delivering, q.node, protocol.TopicOutbox)
+	p, err := friend.Of(o.mail).Pipeline(o.delivering, q.node, protocol.TopicOutbox)
 	if err != nil {
 		return nil, err
 	}
@@ -41,7 +41,7 @@ func (o *Outbox) timeFor(node string, d time.Duration) time.Duration {
 		return d
 	}
 	const roundTrips = 5 // includes connection setup
-	return d + roundTrips*o.mail.RoundTrip(node)
+	return d + roundTrips*friend.Of(o.mail).RoundTrip(node)
 }
 
 func (o *Outbox) maxReply() int {
@@ -59,18 +59,16 @@ func (o *Outbox) maxResult() int { return min(o.cfg.MaxMessage, o.maxReply()-del
 // A Sender does not report whether a request is making progress, so each request has a timeout, which doubles
 // whenever it expires.
 type plainCarrier struct {
-	sender   Sender
-	q        *queue
-	protocol int
+	sender Sender
+	q      *queue
 
 	answer []byte
 	err    error
 }
 
-func (c *plainCarrier) Protocol() int { return c.protocol }
-func (*plainCarrier) HasRoom() bool   { return false }
-func (*plainCarrier) BatchSize() int  { return batchBytes }
-func (*plainCarrier) Close()          {}
+func (*plainCarrier) HasRoom() bool  { return false }
+func (*plainCarrier) BatchSize() int { return batchBytes }
+func (*plainCarrier) Close()         {}
 
 func (c *plainCarrier) Send(ctx context.Context, body []byte) error {
 	const maxDoublings = 7 // about an hour
@@ -104,7 +102,7 @@ type batchMemory struct {
 
 func (m *batchMemory) open(mail *unicast.Messenger) {
 	if mail != nil {
-		m.account = mail.Budget().Shared(0)
+		m.account = friend.Of(mail).Budget().Shared(0)
 	} else {
 		m.account = (*budget.Budget)(nil).Shared(64 * batchBytes)
 	}

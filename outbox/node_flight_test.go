@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley"
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/outbox"
 	"github.com/parley-mesh/parley/parleytest"
@@ -104,7 +105,7 @@ func (p *pair) flush(effects int) {
 		return nil
 	})
 	synctest.Wait()
-	if used := p.mail.Budget().Used(); used != 0 {
+	if used := friend.Of(p.mail).Budget().Used(); used != 0 {
 		p.t.Errorf("%d bytes of the budget are in use, want 0", used)
 	}
 }

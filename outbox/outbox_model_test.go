@@ -17,7 +17,6 @@ import (
 
 	"pgregory.net/rapid"
 
-	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/internal/testutil/property"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/outbox/internal/store"
@@ -194,7 +193,7 @@ func (m *machine) openOut() {
 	node := m.network.node("node1")
 	var err error
 	m.out, err = Open(m.outDir, crashableNode{node, m.outAlive}, node,
-		Config{MaxMessage: 1 << 10, KeepResults: 1000 * time.Hour, plainProtocol: protocol.LevelJobResults,
+		Config{MaxMessage: 1 << 10, KeepResults: 1000 * time.Hour,
 			MaxAttempts: 1000, MaxBackoff: time.Millisecond, Logger: silent, noSync: true})
 	if err != nil {
 		m.rt.Fatal(err)

@@ -55,12 +55,8 @@ func (r *record) keyScope() string {
 	return r.topic + "\x00"
 }
 
-// legacyMaxKeys is the number of keys that a replicated outbox indexes in bucketKeyTimes. Release 0.5 deletes all
-// further entries in a single commit, which would exhaust the servers' memory after a rollback. Further keys therefore
-// go to bucketMoreKeyTimes, which release 0.5 ignores. A file-backed outbox does not use that bucket, because release
-// 0.5 would consider its space unused and compact the file every minute.
-const legacyMaxKeys = 65536
-
+// keyIndexes are the buckets that order the keys by expiry. New entries go to bucketKeyTimes. A replicated outbox of
+// commit 7218594 puts those beyond the first 65,536 in bucketMoreKeyTimes.
 var (
 	bucketMoreKeyTimes = []byte("morekeytimes")
 	keyIndexes         = [][]byte{bucketKeyTimes, bucketMoreKeyTimes}
@@ -116,11 +112,7 @@ func (c *change) readEntry(key []byte) (keyEntry, error) {
 func (c *change) writeKey(e keyEntry) {
 	value := append(store.Append64(make([]byte, store.HeaderSize), e.seq, uint64(e.until)), e.sum[:]...)
 	c.tx.Bucket(bucketKeys).Put(e.key, store.AddChecksum("key "+string(e.key), value))
-	index := bucketKeyTimes
-	if c.o.isReplicated() && c.keys >= legacyMaxKeys {
-		index = bucketMoreKeyTimes
-	}
-	growingBucket(c.tx, index).Put(e.timeKey(), nil)
+	growingBucket(c.tx, bucketKeyTimes).Put(e.timeKey(), nil)
 	c.countKey(e.key, 1)
 }
 

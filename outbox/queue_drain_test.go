@@ -7,7 +7,6 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/internal/wiring"
 )
 
@@ -75,7 +74,7 @@ func TestDrainCountsTheCommitInProgress(t *testing.T) {
 func TestBacklogCountsOnlyHandlerResults(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w, dir := newNetwork(), t.TempDir()
-		cfg := Config{noSync: true, plainProtocol: protocol.LevelJobResults, KeepResults: time.Minute}
+		cfg := Config{noSync: true, KeepResults: time.Minute}
 		o := w.node("node1").open(t, dir, cfg)
 		w.node("node2").inbox(t, "", func(_ context.Context, tx *Tx, m Message) error {
 			tx.SetResult(m.Body)

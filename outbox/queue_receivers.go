@@ -22,7 +22,7 @@ type Receiver struct {
 	Problem  string    // why the last attempt failed, if it did; for a group, that no member handles a topic
 	RetryAt  time.Time // time of the next attempt; zero unless delivery is backing off
 	Running  int       // messages being handled (see Entry.Running); a previously postponed message counts after two seconds
-	Unheard  bool      // whether Problem is that the topic has no listener; not reported by earlier releases
+	Unheard  bool      // whether Problem is that the topic has no listener
 	Paused   bool      // whether the first message's handler postponed it until RetryAt; see [NotNowFor]
 	Oldest   time.Time // when the first message started waiting, excluding any delay; zero if it cannot be read
 }

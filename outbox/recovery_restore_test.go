@@ -13,7 +13,6 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/outbox/internal/inbox"
 	"github.com/parley-mesh/parley/outbox/internal/store"
@@ -70,7 +69,7 @@ func testRandomRestores(t *testing.T, name string) {
 		if b, err = OpenInbox(filepath.Dir(inPath), receiver, receiver, HandlerFunc(handler), InboxConfig{Logger: silent, noSync: true}); err != nil {
 			t.Fatal(err)
 		}
-		o = sender.open(t, filepath.Dir(outPath), Config{noSync: true, plainProtocol: protocol.LevelJobResults})
+		o = sender.open(t, filepath.Dir(outPath), Config{noSync: true})
 	}
 	closeBoth := func() {
 		receiver.vanish()

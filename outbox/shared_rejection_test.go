@@ -11,11 +11,8 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley"
-	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/await"
-	"github.com/parley-mesh/parley/internal/protocol"
-	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 	"github.com/parley-mesh/parley/outbox"
 	"github.com/parley-mesh/parley/parleytest"
 	"github.com/parley-mesh/parley/unicast"
@@ -81,26 +78,6 @@ func TestJobsWaitWhileThePolicyRejectsTheNewServer(t *testing.T) {
 		}
 		f.setPolicy(worker, policy+"node:successor outbox job\n")
 		f.wantStateAfter(time.Minute, outbox.JobDone, "", running, once, limited)
-	})
-}
-
-// olderRejection is how version 0.5 rejects a server.
-type olderRejection struct{}
-
-func (olderRejection) Error() string {
-	return wiretext.Forbidden + "; front" + wiretext.ServerForbidden
-}
-func (olderRejection) ReplyStatus() codec.Status { return codec.StatusForbidden }
-
-func TestJobWaitsWhileAnOlderWorkerRejectsTheServer(t *testing.T) {
-	onSecuredFarm(t, func(t *testing.T, f *farm) {
-		mail := f.workerWithPolicy("w1", "node:* outbox job\n").Mail
-		reject := func(context.Context, string, []byte) ([]byte, error) { return nil, olderRejection{} }
-		if err := errors.Join(mail.Reserve(protocol.TopicOutboxJob, nil), mail.Reserve(protocol.TopicOutboxJob, reject)); err != nil {
-			t.Fatal(err)
-		}
-		id := f.putFrom(webOrigin, "job", "x", outbox.Options{Once: true})
-		f.wantStateAfter(10*time.Minute, outbox.JobWaiting, "front hosts the shared outbox", id)
 	})
 }
 

@@ -76,9 +76,6 @@ func (o *Outbox) reclaimOnClose() {
 		moves++
 		return moves == movesInClose
 	})
-	if o.tombstones > 0 {
-		o.log.Warn("cleanup after a full disk is incomplete and resumes at the next start; until then, an older release would misread the file")
-	}
 }
 
 func (o *Outbox) eraseAllGone(nodes []string) (changed bool, err error) {

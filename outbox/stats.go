@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/monitor/meter"
 	"github.com/parley-mesh/parley/outbox/internal/kv"
 )
 
@@ -118,3 +119,19 @@ func (o *Outbox) Oldest() (put time.Time, err error) {
 }
 
 func (a outboxAPI) Dir() string { return a.o.dir }
+
+// Usage returns the limits at which the Outbox rejects messages, or drops dead letters or results, with their
+// current usage.
+func (a outboxAPI) Usage() []meter.Limit {
+	o := a.o
+	s := o.Stats()
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	return []meter.Limit{
+		meter.Bytes("outbox_bytes", int64(s.PendingBytes), o.cfg.MaxBytes, "Config.Outbox.MaxBytes"),
+		meter.Bytes("dead_letter_bytes", int64(s.DeadBytes), o.cfg.MaxDeadBytes, "Config.Outbox.MaxDeadBytes"),
+		meter.Bytes("result_bytes", int64(s.ResultBytes), o.cfg.MaxResultBytes, "Config.Outbox.MaxResultBytes"),
+		meter.Bytes("idempotency_key_bytes", o.keysSize, o.cfg.maxKeyBytes, "Config.Outbox.MaxBytes"),
+		meter.Count("outbox_receivers", int(s.Receivers), maxReceivers, ""),
+	}
+}

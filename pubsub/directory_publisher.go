@@ -71,7 +71,7 @@ func lackingNames(reported []string) []string {
 
 func (x *publisher) usesRendezvousLocked() bool {
 	view := x.declared.view
-	return !view.HasHomes || view.HasOldMembers || !view.IsLeaf && !x.node.IsObserver()
+	return !view.HasHomes || view.HasOpaqueMembers || !view.IsLeaf && !x.node.IsObserver()
 }
 
 // isSelectiveLocked reports whether p should notify this node only of subscription changes that match the topics that

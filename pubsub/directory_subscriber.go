@@ -190,13 +190,13 @@ func (x *interest) pendingSearch(request uint64) (names []string, progress <-cha
 // every publisher.
 func (x *interest) needsIntroduction() bool {
 	view := x.deps.directory.View()
-	return !view.IsLeaf || !view.HasHomes || view.HasOldNodes
+	return !view.IsLeaf || !view.HasHomes || view.HasOpaqueNodes
 }
 
-// watchUndeclaredLeaves registers as a publisher every leaf whose release is too old to report its topics, because any
+// watchUndeclaredLeaves registers as a publisher every leaf that has not declared its topics, because any
 // of them may publish. It returns the homes and members that have not responded.
 func (x *interest) watchUndeclaredLeaves(ctx context.Context) (missing []string) {
-	if !x.deps.directory.View().HasOldNodes {
+	if !x.deps.directory.View().HasOpaqueNodes {
 		return nil
 	}
 	result := x.deps.directory.Find(ctx, wiring.TopicQuery{Undeclared: true, Timeout: newSearchTimeouts().Max})

@@ -58,11 +58,11 @@
 // register later. If nearly all rendezvous nodes have just failed, have just joined or do not run this package, the node
 // contacts all members instead.
 //
-// Leaves do not gossip, and need the rendezvous nodes only while some node runs an earlier release. In a cluster with
+// Leaves do not gossip, and need the rendezvous nodes only while some node is opaque (see below). In a cluster with
 // leaves, every node reports its patterns and published topics to the homes, which match publishers with subscribers. A
 // leaf therefore connects only to matching nodes, and is notified only of the changes that match its topics. The first
-// message on a topic waits one round trip for the homes' answer. Nodes of earlier releases count as matching every
-// topic. In a large fleet, a publishing leaf confirms a new subscription with a second fetch, so the subscriber does
+// message on a topic waits one round trip for the homes' answer. A node that has not reported its topics is opaque, and
+// counts as matching every topic. In a large fleet, a publishing leaf confirms a new subscription with a second fetch, so the subscriber does
 // not have to connect to it.
 //
 // An observer cannot receive notifications, so it caches fetched interest for four round trips, but at least 1 s and at

@@ -8,9 +8,10 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/limit/budget"
 	"github.com/parley-mesh/parley/internal/protocol"
-	"github.com/parley-mesh/parley/unicast"
+	"github.com/parley-mesh/parley/internal/wiring"
 )
 
 // largeJob is the size in bytes above which a job is sent only after the member has reserved a slot for it.
@@ -105,10 +106,10 @@ func (g *groupRoute) backlogFor(j *groupJob) (key backlogKey, members []*peer, e
 type groupBacklog struct {
 	key     backlogKey
 	members []string
-	waiting list.List     // *groupJob values, ordered by number
-	bytes   int           // total size of the waiting jobs' calls
-	feed    *unicast.Feed // nil if the jobs have no subscriber
-	offered int           // jobs offered to feed and not yet pulled
+	waiting list.List   // *groupJob values, ordered by number
+	bytes   int         // total size of the waiting jobs' calls
+	feed    wiring.Feed // nil if the jobs have no subscriber
+	offered int         // jobs offered to feed and not yet pulled
 
 	jobs    int            // waiting and in-flight jobs
 	memory  budget.Account // not charged for jobs that Publish waits for
@@ -202,7 +203,7 @@ func (x *publisher) backlogLocked(j *groupJob, key backlogKey, members []*peer) 
 	if b := q.backlogs[key]; b != nil {
 		return b
 	}
-	b := &groupBacklog{key: key, memory: x.mail.Budget().Account(0)}
+	b := &groupBacklog{key: key, memory: friend.Of(x.mail).Budget().Account(0)}
 	q.backlogs[key] = b
 	if members == nil {
 		return b
@@ -213,9 +214,9 @@ func (x *publisher) backlogLocked(j *groupJob, key backlogKey, members []*peer) 
 	}
 	slices.Sort(names)
 	b.members = slices.Compact(names)
-	b.feed = x.mail.Feed(unicast.FeedConfig{
+	b.feed = friend.Of(x.mail).Feed(wiring.FeedConfig{
 		Group: q.name, Topic: j.topic, Reserved: protocol.TopicPubsub, Members: b.members, Class: fmt.Sprint(key.class),
-		Pull: func(claim *unicast.Claim) { x.pull(b, claim) },
+		Pull: func(claim wiring.Claim) { x.pull(b, claim) },
 	})
 	return b
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/limit/timeout"
 	"github.com/parley-mesh/parley/internal/messaging/pattern"
+	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -77,7 +78,7 @@ func (x *subscriber) serveJob(ctx context.Context, from string, c *peerCall) ([]
 		x.count.forbidden.Add(1)
 		return nil, statusError{unicast.ErrForbidden, codec.StatusForbidden}
 	}
-	s, err := x.occupy(from, unicast.GroupOf(ctx), r.Topic)
+	s, err := x.occupy(from, wiring.OriginOf(ctx).Group, r.Topic)
 	if err != nil {
 		return nil, err
 	}

@@ -1,10 +1,12 @@
 package pubsub
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"maps"
 	"slices"
+	"sync"
 
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/codec"
@@ -47,7 +49,7 @@ func (t *Topics) censusOf(ctx context.Context, node, topic string) (entries []ce
 	return entries
 }
 
-// selectorsOf returns the subscriptions of a node. It sends TopicLease, which every release supports and which does not
+// selectorsOf returns the subscriptions of a node. It sends TopicLease, which does not
 // register this node as a publisher.
 func (t *Topics) selectorsOf(ctx context.Context, node string) ([]codec.TopicSelector, error) {
 	if node == t.node.Name() && !t.node.IsObserver() {
@@ -80,4 +82,32 @@ func (t *Topics) excludes(node, group, topic string) bool {
 		return false
 	}
 	return topic != "" && !t.node.AllowsMember(node, "subscribe", topic) || group != "" && !t.node.MayEnter(node, group)
+}
+
+// Census queries the given nodes for their subscriptions, or all members if none are given. A topic restricts
+// the result to the subscriptions that match it. The result is sorted, and includes an entry with Err for each
+// node that may have subscriptions and did not respond before ctx was done.
+func (a topicsAPI) Census(ctx context.Context, topic string, nodes ...string) []census.Entry {
+	if len(nodes) == 0 {
+		// A leaf may know only some of the other leaves, so fetch all their records from a home first. If that fails,
+		// query only the leaves that are already known.
+		_ = a.t.deps.fetcher.FetchServices(ctx, "", "")
+		nodes = a.t.possibleSubscribers()
+	}
+	results := make([][]census.Entry, len(nodes))
+	var asking sync.WaitGroup
+	slots := make(chan struct{}, maxCensusCalls)
+	for i, node := range nodes {
+		slots <- struct{}{}
+		asking.Go(func() {
+			defer func() { <-slots }()
+			results[i] = a.t.censusOf(ctx, node, topic)
+		})
+	}
+	asking.Wait()
+	all := slices.Concat(results...)
+	slices.SortFunc(all, func(a, b census.Entry) int {
+		return cmp.Or(cmp.Compare(a.Pattern, b.Pattern), cmp.Compare(a.Group, b.Group), cmp.Compare(a.Node, b.Node))
+	})
+	return all
 }

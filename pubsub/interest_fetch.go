@@ -19,7 +19,6 @@ type peerInterest struct {
 	selectors     map[selector]uint64
 	index         pattern.Index[selector]
 	selectorBytes int
-	extended      bool // the peer supports the extended wire formats
 	noTopics      bool // the peer does not run pub/sub
 
 	fetching bool
@@ -277,27 +276,16 @@ func (x *publisher) fetchOnceLocked(p *peer) error {
 }
 
 func (x *publisher) fetchCallLocked(p *peer) (c codec.TopicCall, lease time.Duration) {
-	c.Op = codec.TopicFetch
 	if x.node.IsObserver() {
-		c.Op = codec.TopicLease
-		lease = minLease
+		// An observer on a high-latency link needs a longer lease, or each lease would expire during its renewal.
+		lease = min(max(4*x.roundTripToLocked(p), minLease), maxLease)
 	}
 	// Ask p, a possible rendezvous node, for its list of new subscribers only if this node may have missed some. While
 	// this node is registered with p, new subscribers learn of it from p and notify it directly.
 	withNewcomers := p.expired || p.have == 0 || lease > 0
-	switch {
-	case p.extended || p.isDeclared:
-		if lease > 0 {
-			// An observer on a high-latency link needs a longer lease, or each lease would expire during its renewal.
-			lease = min(max(4*x.roundTripToLocked(p), minLease), maxLease)
-		}
-		c = codec.TopicCall{Op: codec.TopicFetchChanges, Number: p.have, Newcomers: withNewcomers && x.usesRendezvousLocked(), Lease: lease}
-		if x.isSelectiveLocked(p) {
-			c.Number |= fetchesSelectively
-		}
-	case withNewcomers:
-		// The peer may run an older release. Its reply shows whether it supports the extended formats.
-		c.Number = codec.TopicFetchExtended
+	c = codec.TopicCall{Op: codec.TopicFetchChanges, Number: p.have, Newcomers: withNewcomers && x.usesRendezvousLocked(), Lease: lease}
+	if x.isSelectiveLocked(p) {
+		c.Number |= fetchesSelectively
 	}
 	return c, lease
 }
@@ -319,8 +307,7 @@ func (x *publisher) installLocked(p *peer, in codec.TopicInterest) error {
 	if err := x.applyLocked(p, in); err != nil {
 		return err
 	}
-	if p.maxCall == 0 && !p.noTopics { // set only once, because queued batches depend on these values
-		p.extended = in.Extended
+	if p.maxCall == 0 && !p.noTopics { // set only once, because queued batches depend on it
 		p.maxCall = min(in.MaxCall, x.maxCall)
 	}
 

@@ -30,7 +30,7 @@ const (
 
 	// confirmationTime is how long awaitFirstContact delays a waiting notification after the leaf has first fetched
 	// this node's subscriptions. The leaf may confirm them with a second fetch in that time, which makes the
-	// notification unnecessary. Leaves of older releases send that fetch only in a large fleet.
+	// notification unnecessary.
 	confirmationTime = 200 * time.Millisecond
 )
 

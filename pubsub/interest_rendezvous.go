@@ -11,6 +11,7 @@ import (
 
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/unicast"
 )
@@ -20,8 +21,7 @@ import (
 // caller about the earlier callers of the other kind. A node that cannot rely on the rendezvous nodes calls all members
 // instead.
 //
-// Leaves are never rendezvous nodes, because they may sleep and are missing from the member lists of older releases. A
-// leaf that uses the topic directory needs the rendezvous nodes only while some node cannot use the directory.
+// Leaves are never rendezvous nodes, because they may sleep. A leaf that uses the topic directory needs the rendezvous nodes only while some node cannot use the directory.
 
 const (
 	rendezvousPerRank = 3
@@ -296,7 +296,7 @@ func (x *interest) serveIntroduce(ctx context.Context, from instance, isDeclared
 		answer.Publishers.Named = append(answer.Publishers.Named, codec.TopicInstance(p))
 	}
 	answer.Publishers.Unsteady = answer.Publishers.Unsteady || len(declared.Missing) > 0
-	return answer.Append(nil, x.mail.MaxReserved()), nil
+	return answer.Append(nil, friend.Of(x.mail).MaxReserved()), nil
 }
 
 // listContactsLocked lists the contacts that may be alive. The newest come first so that they survive truncation of the

@@ -14,7 +14,7 @@ var errMalformed = errors.New("malformed pub/sub message")
 // These values of codec.TopicCall.Number are used with the topic directory.
 const (
 	// introducesDeclared marks a TopicIntroduce from a subscriber that uses the topic directory, so the reply can omit
-	// the publishers that the directory reports. Earlier releases ignore it.
+	// the publishers that the directory reports.
 	introducesDeclared = 1
 
 	// fetchesSelectively is a flag in the Number of a TopicFetchChanges. With it, a publisher asks to be notified only

@@ -14,7 +14,7 @@ import (
 // FuzzCall checks this package's rules beyond the wire format: topics and patterns are valid, and a job has exactly
 // one run.
 func FuzzCall(f *testing.F) {
-	for _, op := range []codec.TopicOp{codec.TopicBatch, codec.TopicJob} {
+	for _, op := range []codec.TopicOp{codec.TopicChainedBatch, codec.TopicJob} {
 		head := codec.TopicHead{Topic: "a.b"}
 		fuzzing.Add(f, codec.AppendTopicBody(head.Append(codec.TopicCall{Op: op}.Append(nil), 1), []byte("hi")))
 	}

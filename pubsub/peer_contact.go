@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -26,7 +27,7 @@ func (t *Topics) firstCallTime(node string) time.Duration {
 	// Assume this round-trip time until a TCP handshake has measured the real one. With the default
 	// Config.InterestWait, Publish then waits up to 2 s for the node.
 	const unknownRoundTrip = 200 * time.Millisecond
-	return roundTrips * cmp.Or(t.mail.RoundTrip(node), unknownRoundTrip)
+	return roundTrips * cmp.Or(friend.Of(t.mail).RoundTrip(node), unknownRoundTrip)
 }
 
 // presence is the state of an instance according to the member list.

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/protocol"
 )
 
@@ -225,7 +226,7 @@ func (x *publisher) spaceWaitLocked(p *peer, route *route) time.Duration {
 	// count while batches to p keep failing, because the bytes then belong to other traffic.
 	if time.Since(p.lastProgress) > stall/2 && time.Since(p.progressRead) >= measureEvery && time.Now().After(p.failingUntil) {
 		p.progressRead = time.Now()
-		p.lastProgress = later(p.lastProgress, x.mail.LastProgressOf(p.name, protocol.TopicPubsub))
+		p.lastProgress = later(p.lastProgress, friend.Of(x.mail).LastProgressOf(p.name, protocol.TopicPubsub))
 	}
 	remaining := stall - time.Since(p.lastProgress)
 	if remaining > 0 {
@@ -244,7 +245,7 @@ func (x *publisher) spaceWaitLocked(p *peer, route *route) time.Duration {
 func (x *publisher) roundTripToLocked(p *peer) time.Duration {
 	if p.roundTrip == 0 || time.Since(p.roundTripRead) >= measureEvery {
 		p.roundTripRead = time.Now()
-		p.roundTrip = x.mail.RoundTrip(p.name)
+		p.roundTrip = friend.Of(x.mail).RoundTrip(p.name)
 	}
 	return p.roundTrip
 }
@@ -285,7 +286,7 @@ func (x *publisher) linksAreFullLocked(route *route) bool {
 func (x *publisher) linkIsFullLocked(p *peer) bool {
 	if time.Since(p.fullRead) >= measureEvery {
 		p.fullRead = time.Now()
-		if x.mail.LinkIsFull(p.name) {
+		if friend.Of(x.mail).LinkIsFull(p.name) {
 			p.full = p.fullRead
 		}
 	}

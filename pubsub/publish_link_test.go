@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley"
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/parleytest"
 	"github.com/parley-mesh/parley/pubsub"
@@ -383,7 +384,7 @@ func TestQueuesShareTheMemoryOfTheirNode(t *testing.T) {
 		w.SetLink("a", "b", parleytest.Link{RoundTrip: 10 * time.Millisecond, Rate: 20e6})
 		flood(w.Context(), a.Topics, "t", 4000, 0)
 		for _, n := range []*parley.Node{a, b} {
-			if used := n.Mail.Budget().Used(); used < memory/8 || used > memory {
+			if used := friend.Of(n.Mail).Budget().Used(); used < memory/8 || used > memory {
 				w.Errorf("%s uses %d bytes, want 128 KiB to 1 MiB", n.Name(), used)
 			}
 		}
@@ -393,7 +394,7 @@ func TestQueuesShareTheMemoryOfTheirNode(t *testing.T) {
 		}
 		settle()
 		w.equal("quick", quick, "4000 handled, 0 missed")
-		w.equal("used in the end", a.Mail.Budget().Used()+b.Mail.Budget().Used(), 0)
+		w.equal("used in the end", friend.Of(a.Mail).Budget().Used()+friend.Of(b.Mail).Budget().Used(), 0)
 	})
 }
 
@@ -449,7 +450,7 @@ func TestSenderBlockedOnReplyReactsToFaults(t *testing.T) {
 			w.must(a.Topics.Flush(w.within(time.Second)))
 			settle()
 			w.equal("subscriber", got, "100 handled, 0 missed")
-			w.equal("memory in use", a.Mail.Budget().Used(), 0)
+			w.equal("memory in use", friend.Of(a.Mail).Budget().Used(), 0)
 		})
 	})
 	t.Run("the publisher drains", func(t *testing.T) {
@@ -465,7 +466,7 @@ func TestSenderBlockedOnReplyReactsToFaults(t *testing.T) {
 			began := time.Now()
 			w.must(a.Topics.Close())
 			w.equal("time to close", time.Since(began), time.Duration(0))
-			w.equal("memory in use", a.Mail.Budget().Used(), 0)
+			w.equal("memory in use", friend.Of(a.Mail).Budget().Used(), 0)
 		})
 	})
 }

@@ -10,6 +10,7 @@ import (
 
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/messaging/pattern"
 	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/unicast"
@@ -86,14 +87,14 @@ type peer struct {
 
 func (x *publisher) init(t *Topics) {
 	x.Topics = t
-	x.maxCall = t.mail.MaxReserved()
+	x.maxCall = friend.Of(t.mail).MaxReserved()
 	x.peers = make(map[instance]*peer)
 	x.peerIDs = make(instancesByName)
 	x.down = make(map[*peer]struct{})
 	x.declared.topics = make(map[string]uint64)
 	x.declared.used = make(map[string]time.Time)
 	x.declared.wake = make(chan struct{}, 1)
-	x.declared.held.memory = t.mail.Budget().Account(t.cfg.QueueBytes)
+	x.declared.held.memory = friend.Of(t.mail).Budget().Account(t.cfg.QueueBytes)
 	x.lacking = make(map[*peer]time.Time)
 	x.flushes = make(map[*uint64]bool)
 	x.routes = make(map[string]*route)
@@ -323,8 +324,8 @@ func (x *publisher) peerLocked(i instance) *peer {
 		return nil
 	}
 	p.ctx, p.cancel = context.WithCancel(x.ctx)
-	p.memory = x.mail.Budget().Account(0)
-	p.held.memory = x.mail.Budget().Account(x.cfg.QueueBytes)
+	p.memory = friend.Of(x.mail).Budget().Account(0)
+	p.held.memory = friend.Of(x.mail).Budget().Account(x.cfg.QueueBytes)
 	x.peers[i] = p
 	x.peerIDs.add(i)
 	if p.presence == down {

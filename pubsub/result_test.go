@@ -24,7 +24,7 @@ func TestAckedSucceedsAgainAfterAPause(t *testing.T) {
 		var wg sync.WaitGroup
 		wg.Go(func() { b.process.Stall(time.Second) })
 		settle()
-		for range 5000 { // more uncollected results than earlier releases could store
+		for range 5000 {
 			wg.Go(func() { _, _ = a.Publish(w.within(100*time.Millisecond), "t", nil, pubsub.Acked) })
 		}
 		wg.Wait()

@@ -1,6 +1,10 @@
 package pubsub
 
-import "sync/atomic"
+import (
+	"sync/atomic"
+
+	"github.com/parley-mesh/parley/internal/monitor/meter"
+)
 
 // Stats holds a node's counters since Open, and its current state.
 type Stats struct {
@@ -45,4 +49,28 @@ func (t *Topics) Stats() Stats {
 		s.Subscriptions += len(e.subs)
 	}
 	return s
+}
+
+// Usage returns the limits of t, with their current usage. For queue limits, it reports the fullest queue.
+func (a topicsAPI) Usage() []meter.Limit {
+	t := a.t
+	_, patternBytes := t.interest.size()
+	t.sub.mu.Lock()
+	defer t.sub.mu.Unlock()
+	t.pub.mu.Lock()
+	defer t.pub.mu.Unlock()
+	_, fullest := t.sub.fullestLocked()
+	for _, p := range t.pub.peers {
+		fullest = max(fullest, p.unsentBytes)
+	}
+	for _, q := range t.pub.groups {
+		fullest = max(fullest, q.fullest())
+	}
+	return []meter.Limit{
+		meter.Count("topic_patterns", len(t.sub.entries), MaxPatterns, ""),
+		meter.Bytes("topic_pattern_bytes", patternBytes, t.interest.maxBytes(), ""),
+		meter.Count("topic_kept", t.pub.kept.count, MaxKept, ""),
+		meter.Bytes("topic_kept_bytes", t.pub.kept.bytes, MaxKeptBytes, ""),
+		meter.Bytes("topic_queue_bytes", fullest, t.cfg.QueueBytes, ""),
+	}
 }

@@ -12,6 +12,7 @@ import (
 	"sync/atomic"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/limit/timeout"
 	"github.com/parley-mesh/parley/unicast"
 )
@@ -354,7 +355,7 @@ func (s *Subscription) handle(ctx context.Context, r *run) (dropped int, err err
 		}
 		if err != nil && !errors.Is(err, ErrSkip) && !errors.Is(err, ErrDeferred) && s.ctx.Err() == nil {
 			s.t.count.failed.Add(1)
-			s.t.mail.Failing().Failed(r.Topic, err.Error(), false)
+			friend.Of(s.t.mail).Failing().Failed(r.Topic, err.Error(), false)
 			s.t.log.Warn("a subscription's handler failed", "peer", r.from, "topic", r.Topic, "err", err)
 		}
 	}
@@ -366,7 +367,7 @@ func (s *Subscription) handleUntilError(ctx context.Context, r *run, rest *curso
 	defer func() {
 		s.t.count.handled.Add(handled)
 		if handled > 0 {
-			s.t.mail.Failing().Handled(r.Topic)
+			friend.Of(s.t.mail).Failing().Handled(r.Topic)
 		}
 		if v := recover(); v != nil {
 			err = fmt.Errorf("panic: %v", v)

@@ -59,9 +59,9 @@ func upTo(n uint64) (numbers []uint64) {
 
 func TestStateIsBoundedPerNodeName(t *testing.T) {
 	n := startLoneNode(t)
-	for _, op := range []codec.TopicOp{codec.TopicFetch, codec.TopicIntroduce, codec.TopicBatch} {
+	for _, op := range []codec.TopicOp{codec.TopicFetch, codec.TopicIntroduce, codec.TopicChainedBatch} {
 		var acks []uint64
-		if op == codec.TopicBatch {
+		if op == codec.TopicChainedBatch {
 			acks = upTo(50)
 		}
 		for id := range uint64(100) {
@@ -73,21 +73,8 @@ func TestStateIsBoundedPerNodeName(t *testing.T) {
 	}
 	watchers, newcomers := len(n.interest.watchers), len(n.interest.newcomers)
 	greedy, modest := n.sub.sources["greedy"], n.sub.sources["modest"]
-	if watchers > 5 || newcomers > 5 || len(greedy.feeds) > maxFeeds || len(greedy.results) > maxCollectable/16 || len(modest.results) != 50 {
-		t.Errorf("got %d watchers, %d newcomers, %d feeds, %d results for greedy and %d for modest; want greedy within its limits and 50 for modest", watchers, newcomers, len(greedy.feeds), len(greedy.results), len(modest.results))
-	}
-}
-
-func TestOldestUncollectedResultOfLegacyPublisherIsEvicted(t *testing.T) {
-	n := startLoneNode(t)
-	const last = maxCollectable/16 + 1
-	if _, err := n.ask("old", codec.TopicCall{Op: codec.TopicBatch, Number: 1}, upTo(last)...); err != nil {
-		t.Fatal(err)
-	}
-	for ack, want := range map[uint64]string{1: "", last: string(rune(codec.TopicUnmatched))} {
-		if got, err := n.ask("old", codec.TopicCall{Op: codec.TopicCollect, Number: ack}); string(got) != want || err != nil {
-			t.Errorf("result %d: got %q, %v; want %q", ack, got, err, want)
-		}
+	if watchers > 5 || newcomers > 5 || len(greedy.feeds) > maxFeeds || len(modest.feeds[0].results.ready) != 50 {
+		t.Errorf("got %d watchers, %d newcomers, %d feeds for greedy, and %d results for modest; want greedy within its limits and 50 for modest", watchers, newcomers, len(greedy.feeds), len(modest.feeds[0].results.ready))
 	}
 }
 

@@ -15,7 +15,7 @@ type deps struct {
 
 func resolveDeps(dir Directory, ring Ring) deps {
 	d := deps{leaves: wiring.LeafCheckerOf(dir)}
-	d.revocations, _ = dir.(wiring.RevocationLister)
+	d.revocations, _ = wiring.Extension[wiring.RevocationLister](dir)
 	d.members, _ = dir.(wiring.ChangeNotifier)
 	d.keys, _ = friend.AsExact[wiring.KeyWatcher](ring)
 	return d

@@ -30,7 +30,7 @@ func dial(ctx context.Context, url string, info wire.Protocol, maxHeader int, cf
 		return nil, err
 	}
 	addr, err := parseURL(url, false, cfg.TLS)
-	if cfg.service != "" {
+	if cfg.wired().Service != "" {
 		addr, err = parseOffered(url, cfg.TLS)
 	}
 	if err != nil {

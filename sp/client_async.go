@@ -5,48 +5,30 @@ import (
 	"encoding/binary"
 	"math"
 
-	"github.com/parley-mesh/parley/internal/net/flush"
+	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/sp/internal/wire"
 )
 
-// Recipient is notified once of the outcome of a request queued by [RequestConn.Begin]. Its methods must not
-// block.
-//
-// Deprecated:
-// Internal to Parley. Use [RequestConn.Do].
-type Recipient interface {
-	// Replied is called with the reply, on the goroutine that reads the connection. That goroutine flushes b
-	// afterward. Replied must not retain reply.
-	Replied(reply []byte, b *flush.Batch)
-
-	// Failed is called when the request fails, while the connection's lock is held. The Recipient must call
-	// [Begun.Err] afterward, but not from within Failed.
-	Failed()
-}
-
-// Begun holds the state of an asynchronous request started by [RequestConn.Begin]. It may be reused once
-// Recipient.Replied or [Begun.Err] has been called.
-//
-// Deprecated:
-// Internal to Parley. Use [RequestConn.Do].
-type Begun struct {
+// asyncRequest implements wiring.AsyncRequest.
+type asyncRequest struct {
 	conn *RequestConn
 	call pendingCall
-	to   Recipient
+	to   wiring.Recipient
 	size int  // body size in bytes
 	lent bool // the connection references the caller's body instead of a copy
 }
 
 // Begin queues an asynchronous request with no deadline, and reports the outcome to the given Recipient. If
 // the request cannot be queued without blocking, Begin does nothing and returns false. Otherwise, the caller
-// must call [RequestConn.Flush] to send it.
+// must call Flush to send it.
 //
 // The request consists of head followed by body. head is copied and should be small. body must not be modified
-// until q can be reused.
-//
-// Deprecated:
-// Internal to Parley. Use [RequestConn.Do].
-func (r *RequestConn) Begin(q *Begun, head, body []byte, to Recipient) bool {
+// until the request in state can be reused.
+func (a requestAPI) Begin(state *wiring.AsyncRequest, head, body []byte, to wiring.Recipient) bool {
+	if *state == nil {
+		*state = new(asyncRequest)
+	}
+	r, q := a.r, (*state).(*asyncRequest)
 	if len(head)+len(body) > r.c.cfg.MaxMessage {
 		return false
 	}
@@ -77,14 +59,11 @@ func (r *RequestConn) Begin(q *Begun, head, body []byte, to Recipient) bool {
 	return true
 }
 
-// Flush writes the requests that [RequestConn.Begin] has queued. It never blocks on the peer.
-//
-// Deprecated:
-// Internal to Parley. Use [RequestConn.Do].
-func (r *RequestConn) Flush() { r.c.pipe.out.Flush() }
+// Flush writes the requests that Begin has queued. It never blocks on the peer.
+func (a requestAPI) Flush() { a.r.c.pipe.out.Flush() }
 
 // Abandon fails the request with cause, unless it has already finished. A reply that arrives later is dropped.
-func (q *Begun) Abandon(cause error) {
+func (q *asyncRequest) Abandon(cause error) {
 	r := q.conn
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -95,71 +74,55 @@ func (q *Begun) Abandon(cause error) {
 
 // Err returns the error of a failed request, as [RequestConn.Request] would. After Err returns, the connection
 // no longer uses the request's body.
-func (q *Begun) Err() error {
+func (q *asyncRequest) Err() error {
 	q.reclaim()
 	return callError("request to", q.conn.c.url, q.conn.withTransit(q.call.err, &q.call, q.size))
 }
 
 // replied passes the reply to the Recipient. Only the goroutine that is reading the connection may call it.
-func (q *Begun) replied(reply []byte) {
+func (q *asyncRequest) replied(reply []byte) {
 	q.reclaim()
 	q.conn.c.pipe.in.Widen()
 	q.to.Replied(reply, &q.conn.batch)
 }
 
-func (q *Begun) reclaim() {
+func (q *asyncRequest) reclaim() {
 	if q.lent {
 		q.conn.c.pipe.out.Reclaim(q.call.endOffset.Load(), 0)
 	}
 }
 
-// Pending is a request that was queued by [RequestConn.Start] or [RequestConn.Run]. It is not safe for
-// concurrent use. The caller must call Result exactly once.
-//
-// Deprecated:
-// Internal to Parley. Use [RequestConn.Do], from several goroutines for concurrent requests.
-type Pending struct {
+// queuedRequest implements wiring.PendingRequest.
+type queuedRequest struct {
 	conn *RequestConn
 	call pendingCall
 	lent bool // the connection references the caller's body instead of a copy
 }
 
-// Start queues a request after any earlier ones, and returns without waiting for the reply. ctx limits only
-// the wait for queue space. body must not be modified until [Pending.Result] returns. Any error matches
-// ErrNotSent.
+// Start queues a request after any earlier ones. ctx limits the wait for queue space. body must not be modified until
+// the request's Result returns. Any error matches ErrNotSent.
 //
-// Deprecated:
-// Internal to Parley. Use [RequestConn.Do], from several goroutines for concurrent requests.
-func (r *RequestConn) Start(ctx context.Context, head, body []byte) (*Pending, error) {
-	p, _, err := r.start(ctx, &Exchange{Head: head, Body: body})
-	if err != nil {
-		return nil, callError("request to", r.c.url, err)
-	}
-	r.wakeReader() // no caller is waiting that could read the reply
-	return p, nil
-}
-
-// Run is like [RequestConn.Start], but blocks until the request has finished or ctx is done. If no other
-// request is outstanding, the calling goroutine reads the reply itself, which avoids a goroutine handoff.
-//
-// Deprecated:
-// Internal to Parley. Use [RequestConn.Do], from several goroutines for concurrent requests.
-func (r *RequestConn) Run(ctx context.Context, head, body []byte) (*Pending, error) {
+// With waits, Start also blocks until the request has finished or ctx is done. If no other request is outstanding, the
+// calling goroutine then reads the reply itself, which avoids a goroutine handoff.
+func (a requestAPI) Start(ctx context.Context, head, body []byte, waits bool) (wiring.PendingRequest, error) {
+	r := a.r
 	p, alone, err := r.start(ctx, &Exchange{Head: head, Body: body})
 	if err != nil {
 		return nil, callError("request to", r.c.url, err)
 	}
-	if err := r.await(ctx, &p.call, alone); !p.isDone() {
+	if !waits {
+		r.wakeReader() // no caller is waiting that could read the reply
+	} else if err := r.await(ctx, &p.call, alone); !p.isDone() {
 		r.finish(&p.call, err) // await has abandoned the call
 	}
 	return p, nil
 }
 
-func (r *RequestConn) start(ctx context.Context, x *Exchange) (p *Pending, alone bool, err error) {
+func (r *RequestConn) start(ctx context.Context, x *Exchange) (p *queuedRequest, alone bool, err error) {
 	if err := r.check(ctx, x); err != nil {
 		return nil, false, err
 	}
-	p = &Pending{conn: r, call: pendingCall{due: math.MaxInt64, done: make(chan struct{}), unattended: true}}
+	p = &queuedRequest{conn: r, call: pendingCall{due: math.MaxInt64, done: make(chan struct{}), unattended: true}}
 	alone, err = r.open(ctx, &p.call)
 	if err != nil {
 		return nil, false, err
@@ -173,9 +136,9 @@ func (r *RequestConn) start(ctx context.Context, x *Exchange) (p *Pending, alone
 }
 
 // Done returns a channel that is closed when the reply has arrived or the connection has closed.
-func (p *Pending) Done() <-chan struct{} { return p.call.done }
+func (p *queuedRequest) Done() <-chan struct{} { return p.call.done }
 
-func (p *Pending) isDone() bool {
+func (p *queuedRequest) isDone() bool {
 	select {
 	case <-p.call.done:
 		return true
@@ -185,11 +148,11 @@ func (p *Pending) isDone() bool {
 }
 
 // Failed reports whether the request has finished without a reply.
-func (p *Pending) Failed() bool { return p.isDone() && p.call.err != nil }
+func (p *queuedRequest) Failed() bool { return p.isDone() && p.call.err != nil }
 
 // Result returns the reply, or one of the errors of [RequestConn.Request]. If the request has not finished
 // yet, Result abandons it and returns an error that matches context.Canceled.
-func (p *Pending) Result() ([]byte, error) {
+func (p *queuedRequest) Result() ([]byte, error) {
 	r, c := p.conn, &p.call
 	if r.forget(c) {
 		r.finish(c, context.Canceled)

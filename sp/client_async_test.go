@@ -6,8 +6,10 @@ import (
 	"errors"
 	"testing"
 
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/net/flush"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
+	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/sp"
 )
 
@@ -17,10 +19,11 @@ type recipient chan []byte
 func (r recipient) Replied(reply []byte, _ *flush.Batch) { r <- append([]byte{}, reply...) }
 func (r recipient) Failed()                              { r <- nil }
 
-func begin(t *testing.T, conn *sp.RequestConn, body []byte) (*sp.Begun, recipient) {
+func begin(t *testing.T, conn *sp.RequestConn, body []byte) (wiring.AsyncRequest, recipient) {
 	t.Helper()
-	q, result := new(sp.Begun), make(recipient, 2)
-	if !conn.Begin(q, nil, body, result) {
+	var q wiring.AsyncRequest
+	result := make(recipient, 2)
+	if !friend.Of(conn).Begin(&q, nil, body, result) {
 		t.Fatal("Begin returned false, want true")
 	}
 	return q, result
@@ -28,16 +31,16 @@ func begin(t *testing.T, conn *sp.RequestConn, body []byte) (*sp.Begun, recipien
 
 // newDeferringReplier returns a Replier that passes each request to the test to answer. If Later rejects a request,
 // the handler replies "handler".
-func newDeferringReplier(t *testing.T, cfg sp.Config) (*sp.Replier, chan sp.Later) {
-	owed := make(chan sp.Later, 64)
-	intake := func(in *sp.Inbound, _ *flush.Batch) bool {
-		later, ok := in.Later()
+func newDeferringReplier(t *testing.T, cfg sp.Config) (*sp.Replier, chan wiring.Later) {
+	owed := make(chan wiring.Later, 64)
+	friend.Of(&cfg).Intake = func(in *sp.Inbound, _ *flush.Batch) bool {
+		later, ok := friend.Of(in).Later(in)
 		if ok {
 			owed <- later
 		}
 		return ok
 	}
-	return newReplier(t, func(context.Context, sp.Inbound) []byte { return []byte("handler") }, cfg.WithOverlay(sp.Overlay{Intake: intake})), owed
+	return newReplier(t, func(context.Context, sp.Inbound) []byte { return []byte("handler") }, cfg), owed
 }
 
 // Replies wait while the queue is full, and must not retain the caller's buffer.
@@ -46,10 +49,10 @@ func TestLaterRepliesWaitForQueueCapacity(t *testing.T) {
 	rep, owed := newDeferringReplier(t, cfg)
 	conn := newRequester(t, rep.URL(), cfg)
 	var results []recipient
-	var duties []sp.Later
+	var duties []wiring.Later
 	for range 20 {
 		_, result := begin(t, conn, nil)
-		conn.Flush()
+		friend.Of(conn).Flush()
 		results, duties = append(results, result), append(duties, testwait.Receive(t, "the request", owed))
 	}
 	var b flush.Batch
@@ -71,7 +74,7 @@ func TestPendingLaterCountsAgainstInFlightAndDelaysShutdown(t *testing.T) {
 	rep, owed := newDeferringReplier(t, quiet(sp.Config{InFlight: 1}))
 	conn := newRequester(t, rep.URL(), quiet(sp.Config{}))
 	_, result := begin(t, conn, nil)
-	conn.Flush()
+	friend.Of(conn).Flush()
 	later := testwait.Receive(t, "the request", owed)
 	if reply, err := conn.Request(within(t, soon), nil); string(reply) != "handler" {
 		t.Errorf("request beyond InFlight: got %q, %v, want \"handler\"", reply, err)
@@ -103,7 +106,7 @@ func TestBodyOfAbandonedRequestCanBeReusedAfterErr(t *testing.T) {
 		t.Errorf("got %v and %d more results, want context.Canceled and 0", q.Err(), len(result))
 	}
 	clear(body)
-	conn.Flush()
+	friend.Of(conn).Flush()
 	if got := testwait.Receive(t, "the request", arrived); bytes.Count(got, []byte("a")) != len(body) {
 		t.Error("the body has changed")
 	}
@@ -114,7 +117,7 @@ func TestAsyncRequestErrorReportsWhetherItWasWritten(t *testing.T) {
 	rep, owed := newDeferringReplier(t, cfg)
 	conn := newRequester(t, rep.URL(), cfg)
 	written, first := begin(t, conn, nil)
-	conn.Flush()
+	friend.Of(conn).Flush()
 	defer testwait.Receive(t, "the request", owed).Drop()
 	queued, second := begin(t, conn, nil)
 	conn.Close()
@@ -124,7 +127,7 @@ func TestAsyncRequestErrorReportsWhetherItWasWritten(t *testing.T) {
 	if <-second; !errors.Is(queued.Err(), sp.ErrNotSent) {
 		t.Errorf("queued request: got %v, want ErrNotSent", queued.Err())
 	}
-	if conn.Begin(written, nil, nil, first) {
+	if friend.Of(conn).Begin(&written, nil, nil, first) {
 		t.Error("Begin succeeded on a closed connection")
 	}
 }
@@ -132,13 +135,14 @@ func TestAsyncRequestErrorReportsWhetherItWasWritten(t *testing.T) {
 // Messages of about half a chunk are read in place, at any offset in the chunk.
 func TestAsyncRequestsOfMediumSize(t *testing.T) {
 	cfg := quiet(sp.Config{})
-	rep := newReplier(t, echo, cfg.WithOverlay(sp.Overlay{Intake: func(in *sp.Inbound, b *flush.Batch) bool {
-		later, ok := in.Later()
+	friend.Of(&cfg).Intake = func(in *sp.Inbound, b *flush.Batch) bool {
+		later, ok := friend.Of(in).Later(in)
 		if ok {
 			later.Reply(nil, in.Body, b)
 		}
 		return ok
-	}}))
+	}
+	rep := newReplier(t, echo, cfg)
 	conn := newRequester(t, rep.URL(), cfg)
 	var bodies [][]byte
 	var results []recipient
@@ -149,7 +153,7 @@ func TestAsyncRequestsOfMediumSize(t *testing.T) {
 			bodies, results = append(bodies, body), append(results, result)
 		}
 	}
-	conn.Flush()
+	friend.Of(conn).Flush()
 	for i, result := range results {
 		if reply := testwait.Receive(t, "the reply", result); !bytes.Equal(reply, bodies[i]) {
 			t.Errorf("a reply of %d bytes differs from its request of %d", len(reply), len(bodies[i]))

@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/friend"
+	"github.com/parley-mesh/parley/internal/net/underlay"
 	"github.com/parley-mesh/parley/sp/internal/stream"
 	"github.com/parley-mesh/parley/sp/internal/wire"
 )
@@ -24,6 +26,8 @@ type PushConn struct {
 
 	mu     sync.Mutex
 	unsent [][]byte
+
+	pushFriend
 }
 
 // DialPushConn connects to a puller. Its timeouts and errors are the same as those of [DialRequestConn].
@@ -33,6 +37,7 @@ func DialPushConn(ctx context.Context, url string, cfg Config) (*PushConn, error
 		return nil, err
 	}
 	p := &PushConn{c: c}
+	friend.Own(&p.pushFriend).p = p
 	c.wg.Go(p.read)
 	return p, nil
 }
@@ -183,3 +188,22 @@ func (p *PushConn) Close() error {
 
 // Stats returns the counters.
 func (p *PushConn) Stats() Stats { return p.c.snapshotStats() }
+
+// Renew returns the time at which the caller should replace the connection; see requestAPI.Renew.
+func (a pushAPI) Renew() time.Time { return a.p.c.pipe.peer.renew }
+
+// Progress reports how much of the message data has been transferred to the peer.
+func (a pushAPI) Progress() underlay.Progress { return a.p.c.pipe.progress() }
+
+// Offer queues head followed by body as one message, provided that the message is small and can be queued
+// without blocking. Otherwise, it queues nothing and returns false. The caller should then use Send, which
+// either blocks or returns the error.
+func (a pushAPI) Offer(head [2]byte, body []byte) bool {
+	return len(head)+len(body) <= a.p.c.cfg.MaxMessage && a.p.c.pipe.out.OfferSmall(head, body, true)
+}
+
+// Offered returns the number of messages that Offer has queued, and the total size of their bodies.
+func (a pushAPI) Offered() (messages, bytes uint64) { return a.p.c.pipe.out.Offered() }
+
+// Shut makes the connection reject new messages. Messages that are already queued are still written.
+func (a pushAPI) Shut() { a.p.c.pipe.out.StopAccepting() }

@@ -43,7 +43,7 @@ type RequestConn struct {
 	began    time.Time
 	sampler  sampler
 
-	admitted, rejected atomic.Bool // whether the listener has admitted or rejected the connection; see Overlay.Early
+	admitted, rejected atomic.Bool // whether the listener has admitted or rejected the connection; see Early
 
 	answeredCaller bool // wakeChain.run is due, because a reply was delivered; used only by the reading goroutine
 
@@ -83,14 +83,14 @@ type pendingCall struct {
 	endOffset       atomic.Uint64 // the offset of the request's end in the byte stream; 0 until it is queued
 	deadline        time.Time     // zero if there is none
 	due             int64         // the deadline in nanoseconds after RequestConn.began
-	progressTimeout time.Duration // see Exchange.Patience
+	progressTimeout time.Duration // see requestAPI.DoPatiently
 	sampled         bool          // the periodic progress check has seen the call
-	unattended      bool          // made by Start or Run, so done is closed rather than sent to
+	unattended      bool          // made by Start, so done is closed rather than sent to
 	reply           []byte
 	err             error
 	done            chan struct{} // signaled when reply and err are set
 	next            *pendingCall  // the next call to wake; see wakeChain
-	begun           *Begun        // set for a call made with Begin, which does not use done
+	begun           *asyncRequest // set for a call made with Begin, which does not use done
 }
 
 // DialRequestConn connects to a replier. In addition to ctx, connecting is limited to 10 s and the handshake
@@ -133,19 +133,6 @@ type Exchange struct {
 	// matches context.DeadlineExceeded. If Deadline is zero, only the context applies.
 	Deadline time.Time
 
-	// Patience, if not 0, extends Deadline while a slow link is still transferring the request or a large
-	// reply. Do then times out no earlier than Patience after the last byte was transferred.
-	//
-	// Deprecated:
-	// Internal to Parley. Use only Deadline.
-	Patience time.Duration
-
-	// Extended is set when Do fails after Patience has extended the deadline.
-	//
-	// Deprecated:
-	// Internal to Parley. It is always false unless Patience is set.
-	Extended bool
-
 	// Node and Remote are set by a successful Do.
 	Node   string   // the node that answered; see Inbound.Node
 	Remote net.Addr // the address of that node
@@ -165,25 +152,27 @@ func (r *RequestConn) Request(ctx context.Context, body []byte) ([]byte, error) 
 
 // Do is like Request, but uses the buffers in x, which it does not retain. On error, x.Reply is unchanged.
 func (r *RequestConn) Do(ctx context.Context, x *Exchange) error {
-	return r.doAs(ctx, x, plainRequest)
+	_, err := r.doAs(ctx, x, plainRequest, 0)
+	return err
 }
 
-func (r *RequestConn) doAs(ctx context.Context, x *Exchange, kind requestKind) error {
-	if err := r.do(ctx, x, kind); err != nil {
-		return callError("request to", r.c.url, err)
+func (r *RequestConn) doAs(ctx context.Context, x *Exchange, kind requestKind, patience time.Duration) (wasExtended bool, err error) {
+	wasExtended, err = r.do(ctx, x, kind, patience)
+	if err != nil {
+		return wasExtended, callError("request to", r.c.url, err)
 	}
-	return nil
+	return false, nil
 }
 
-func (r *RequestConn) do(ctx context.Context, x *Exchange, kind requestKind) error {
+func (r *RequestConn) do(ctx context.Context, x *Exchange, kind requestKind, patience time.Duration) (wasExtended bool, err error) {
 	if err := r.check(ctx, x); err != nil {
-		return err
+		return false, err
 	}
 	c := r.idleCalls.Get().(*pendingCall)
 	defer r.putBack(c)
 	c.reply, c.deadline, c.due = x.Reply, x.Deadline, math.MaxInt64
 	c.kind = kind
-	c.progressTimeout, c.sampled = x.Patience, false
+	c.progressTimeout, c.sampled = patience, false
 	c.endOffset.Store(0)
 	if !x.Deadline.IsZero() {
 		c.due = int64(x.Deadline.Sub(r.began))
@@ -191,25 +180,24 @@ func (r *RequestConn) do(ctx context.Context, x *Exchange, kind requestKind) err
 	due := c.due
 	alone, err := r.open(ctx, c)
 	if err != nil {
-		return err
+		return false, err
 	}
 	lent, err := r.write(ctx, c, x, alone)
 	if err != nil {
 		if !r.forget(c) {
 			<-c.done
 		}
-		return err
+		return false, err
 	}
 	err = r.await(ctx, c, alone)
 	if lent {
 		r.c.pipe.out.Reclaim(c.endOffset.Load(), 0)
 	}
 	if err != nil {
-		x.Extended = c.due > due
-		return r.withTransit(err, c, len(x.Body))
+		return c.due > due, r.withTransit(err, c, len(x.Body))
 	}
 	x.Reply, x.Node, x.Remote = c.reply, r.c.pipe.peer.node, r.c.pipe.remote
-	return nil
+	return false, nil
 }
 
 func (r *RequestConn) check(ctx context.Context, x *Exchange) error {
@@ -483,3 +471,7 @@ func (r *RequestConn) Stats() Stats {
 	st.Handling = r.InFlight()
 	return st
 }
+
+// Renew returns the time at which the caller should replace the connection, because the connection is closed
+// when either side's certificate expires. It returns the zero time if Config.Identity is not set.
+func (a requestAPI) Renew() time.Time { return a.r.c.pipe.peer.renew }

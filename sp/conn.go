@@ -50,10 +50,10 @@ func newPipe(conn net.Conn, peer peerInfo, set *settings, freeSlot func()) *pipe
 		progress, _ := tcp.Progress(stream.Underlying(conn))
 		return progress.Acknowledged
 	}
-	if set.overlay.Budget != nil {
-		p.out.Share(set.overlay.Budget)
+	if set.wired().Budget != nil {
+		p.out.Share(set.wired().Budget)
 	}
-	if set.overlay.AnyPace || peer.name != "" {
+	if set.wired().AnyPace || peer.name != "" {
 		p.in.AllowSlowPeer()
 		p.out.AllowSlowPeer()
 	}

@@ -34,8 +34,7 @@ type peerInfo struct {
 	tls          *tls.ConnectionState // nil without TLS
 	handshakeRTT time.Duration        // time between the two SP headers; 0 if unknown
 
-	tunnel    bool
-	headerDue time.Time // deadline for the listener's SP header; zero if it has arrived; see Overlay.Early
+	headerDue time.Time // deadline for the listener's SP header; zero if it has arrived; see Early
 
 	succeeds []byte    // the ID of the connection that this accepted connection replaces
 	renew    time.Time // when to replace a dialed connection; zero for never
@@ -102,7 +101,7 @@ func (cfg Config) withNodeOf(dir Directory) (Config, error) {
 	if cfg.Plain {
 		return cfg, nil
 	}
-	cfg.router = wiring.RouterOf(dir)
+	cfg.wired().Router = wiring.RouterOf(dir)
 	if cfg.TLS != nil || cfg.Identify != nil {
 		return cfg, nil
 	}

@@ -10,14 +10,14 @@ import (
 	"sync/atomic"
 	"testing"
 
+	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/friend"
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
+	"github.com/parley-mesh/parley/sp"
 	"go.nanomsg.org/mangos/v3/protocol/pub"
 	"go.nanomsg.org/mangos/v3/protocol/rep"
 	"go.nanomsg.org/mangos/v3/protocol/req"
 	"go.nanomsg.org/mangos/v3/protocol/sub"
-
-	"github.com/parley-mesh/parley/identity"
-	"github.com/parley-mesh/parley/internal/testutil/testwait"
-	"github.com/parley-mesh/parley/sp"
 )
 
 // certified returns a fakeCluster whose nodes have certificates from one CA.
@@ -100,7 +100,7 @@ func TestNamedConnectionsAreAuthenticated(t *testing.T) {
 	r := offerReplier(t, a, "thing", &asked, sp.Config{})
 	f := followRequester(t, b, "thing", sp.Config{})
 	reply, err := f.Request(within(t, soon), []byte("who am I?"))
-	if p, _ := identity.ParsePeer(string(reply)); err != nil || p == nil || p.Name != "b" {
+	if p, _ := friend.Of(new(identity.Identity)).ParsePeer(string(reply)); err != nil || p == nil || p.Name != "b" {
 		t.Fatalf("got %q, %v, want the identity of b", reply, err)
 	}
 	if url := r.URL(); !strings.HasPrefix(url, "tls+tcp://") {

@@ -8,19 +8,20 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/internal/net/tcp"
+	"github.com/parley-mesh/parley/internal/net/underlay"
 	"github.com/parley-mesh/parley/sp/internal/stream"
 )
 
-func (p *pipe) progress() Progress {
+func (p *pipe) progress() underlay.Progress {
 	progress, _ := p.progressAndEnd()
 	return progress
 }
 
-func (p *pipe) progressAndEnd() (_ Progress, end uint64) {
+func (p *pipe) progressAndEnd() (_ underlay.Progress, end uint64) {
 	written, end := p.out.Offsets()
 	progress, known := tcp.Progress(stream.Underlying(p.conn))
 	if !known {
-		progress = Progress{Acknowledged: written, RoundTrip: p.peer.handshakeRTT, MinRoundTrip: p.peer.handshakeRTT, Spliced: progress.Spliced}
+		progress = underlay.Progress{Acknowledged: written, RoundTrip: p.peer.handshakeRTT, MinRoundTrip: p.peer.handshakeRTT, Spliced: progress.Spliced}
 	}
 	progress.Pending += int(end - written)
 	return progress, end
@@ -56,10 +57,10 @@ func roundTripOf(conn net.Conn, took time.Duration) time.Duration {
 	return min(took, maxRoundTrip)
 }
 
-// samplePeriod is how often a RequestConn checks for progress while requests with Exchange.Patience are outstanding.
+// samplePeriod is how often a RequestConn checks for progress while requests from DoPatiently are outstanding.
 const samplePeriod = 500 * time.Millisecond
 
-// sampler extends the deadlines of requests that have Exchange.Patience set. RequestConn.mu guards it.
+// sampler extends the deadlines of requests from DoPatiently. RequestConn.mu guards it.
 type sampler struct {
 	timer   *time.Timer
 	running bool
@@ -85,7 +86,7 @@ func (r *RequestConn) startSamplingLocked() {
 	s.running = true
 }
 
-// extendDeadlines restarts the timeout of each request with Exchange.Patience that has been delayed by an ongoing
+// extendDeadlines restarts the timeout of each request from DoPatiently that has been delayed by an ongoing
 // transfer since the last sample.
 func (r *RequestConn) extendDeadlines() {
 	progress, end := r.c.pipe.progressAndEnd()
@@ -116,3 +117,6 @@ func (r *RequestConn) extendDeadlines() {
 		}
 	}
 }
+
+// Progress reports how much of the request data has been transferred to the peer.
+func (a requestAPI) Progress() underlay.Progress { return a.r.c.pipe.progress() }

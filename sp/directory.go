@@ -5,8 +5,11 @@ import (
 	"errors"
 	"fmt"
 	"iter"
+	"net"
+	"strings"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/auth/access"
 	"github.com/parley-mesh/parley/sp/internal/wire"
 )
 
@@ -101,4 +104,24 @@ func (s *Socket) join(node Node, name string) (bound string, err error) {
 		return "", err
 	}
 	return bound, s.follow(node, "", node.Name(), name)
+}
+
+// advertisedEndpoint returns the endpoint to advertise in dir for a listener's bound address. The result is ":PORT" if
+// the address uses the cluster's default scheme, which is tls+tcp in a secured cluster and tcp otherwise. For
+// any other scheme, the result is a full URL.
+func advertisedEndpoint(dir Directory, bound string) string {
+	scheme, hostport, _ := strings.Cut(bound, "://")
+	host, port, err := net.SplitHostPort(hostport)
+	if err != nil {
+		return bound
+	}
+	if secured := dir != nil && access.IsSecured(dir); secured == (scheme == schemeTLSTCP) {
+		return ":" + port
+	}
+	if node := resolveDeps(dir).address; node != nil { // use the host at which other nodes reach this one
+		if own, _, err := net.SplitHostPort(node.Addr()); err == nil {
+			host = own
+		}
+	}
+	return scheme + "://" + net.JoinHostPort(host, port)
 }

@@ -65,7 +65,7 @@ func (s *Socket) follow(dir Directory, node, after, name string) error {
 	if err != nil {
 		return callError("follow", service, err)
 	}
-	cfg.followed, cfg.service = name, service
+	cfg.followed, cfg.wired().Service = name, service
 	f := &following{s: s, dir: dir, deps: resolveDeps(dir), inCluster: isCluster(dir), cfg: cfg, service: service, node: node, after: after}
 	f.ctx, f.end = context.WithCancelCause(s.dialCtx)
 	s.mu.Lock()
@@ -212,7 +212,7 @@ func (s *Socket) Offer(dir Directory, name string) (bound string, err error) {
 	if err != nil {
 		return "", callError("offer "+service+" at", url, err)
 	}
-	if err := dir.Advertise(service, Advertised(dir, l.url)); err != nil {
+	if err := dir.Advertise(service, advertisedEndpoint(dir, l.url)); err != nil {
 		s.removeListener(l)
 		return "", callError("offer "+service+" at", l.url, err)
 	}

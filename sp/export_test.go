@@ -23,3 +23,6 @@ func private[T any](of any, path ...string) *T {
 	}
 	return reflect.NewAt(v.Type(), v.Addr().UnsafePointer()).Interface().(*T)
 }
+
+// StopListening closes the listeners of s, and keeps its connections.
+func StopListening(s *Socket) { s.stopListening() }

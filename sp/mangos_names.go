@@ -254,7 +254,7 @@ func (l *namesListener) advertiseLocked(o offer, secure bool) error {
 	if err := l.mangosListener.Listen(); err != nil {
 		return err
 	}
-	if err := o.dir.Advertise(o.service, Advertised(o.dir, l.active.Load().url)); err != nil {
+	if err := o.dir.Advertise(o.service, advertisedEndpoint(o.dir, l.active.Load().url)); err != nil {
 		_ = l.mangosListener.Close()
 		return err
 	}

@@ -249,7 +249,7 @@ func (f *followedName) connect(ctx context.Context, node string, at codec.Endpoi
 	if err != nil {
 		return nil, err
 	}
-	set.Node, set.followed, set.service = node, f.root.name, f.service
+	set.Node, set.followed, set.wired().Service = node, f.root.name, f.service
 	addr, err := parseOffered(at.URL, set.TLS)
 	if err != nil {
 		return nil, err

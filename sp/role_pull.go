@@ -178,7 +178,7 @@ func (s *Socket) shutdownWithBacklog(ctx context.Context, countTime time.Duratio
 	defer lingering.Wait()
 	s.backlog.isAwaited.Store(true)
 	if s.isForNodes() {
-		s.LetGo(ctx) // waits for the peers to learn of the withdrawal
+		s.letGo(ctx) // waits for the peers to learn of the withdrawal
 	}
 	s.stopReceiving()
 	links := s.snapshot()
@@ -261,7 +261,7 @@ func (l *link) pullBacklog(in Inbound, handle func(context.Context, Inbound)) bo
 }
 
 // isForNodes reports whether s is a Messenger's endpoint for other nodes, rather than for plain SP peers.
-func (s *Socket) isForNodes() bool { return s.cfg.overlay.Budget != nil }
+func (s *Socket) isForNodes() bool { return s.cfg.wired().Budget != nil }
 
 const backlogPoll = lingerTime / 10
 

@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/sp"
 )
@@ -305,8 +306,8 @@ func TestDetach(t *testing.T) {
 		second, waited := make(chan struct{}), make(chan time.Duration, 1)
 		rep := newReplier(t, func(_ context.Context, in sp.Inbound) []byte {
 			began := time.Now()
-			in.Detach()
-			in.Detach()
+			friend.Of(&in).Detach(&in)
+			friend.Of(&in).Detach(&in)
 			if string(in.Body) == "first" {
 				<-second
 				waited <- time.Since(began)

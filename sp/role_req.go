@@ -110,7 +110,7 @@ func (r *Requester) Do(ctx context.Context, x *Exchange, opts ...RequestOption) 
 		if declined == 0 || declined < maxDeclines*r.rotation.count() {
 			kind = declinableRequest
 		}
-		err = m.req.do(ctx, x, kind)
+		_, err = m.req.do(ctx, x, kind, 0)
 		r.rotation.unload(m, 1)
 		unsent := errors.Is(err, ErrNotSent)
 		switch {

@@ -221,7 +221,7 @@ func TestStopListening(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		r.StopListening()
+		sp.StopListening(r.Socket)
 		if _, err := first.Request(within(t, soon), []byte("x")); err != nil {
 			t.Errorf("request on an existing connection: %v", err)
 		}

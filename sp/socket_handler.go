@@ -6,14 +6,11 @@ import (
 	"math"
 	"net"
 	"runtime/debug"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/parley-mesh/parley/internal/net/flush"
-	"github.com/parley-mesh/parley/sp/internal/stream"
-	"github.com/parley-mesh/parley/sp/internal/wire"
 )
 
 type handlerSlots struct {
@@ -310,10 +307,10 @@ type intake struct {
 	batch flush.Batch
 }
 
-// offer passes a request to Overlay.Intake, and reports whether it was accepted. If not, offer flushes the batch,
+// offer passes a request to Intake, and reports whether it was accepted. If not, offer flushes the batch,
 // because the handler may block.
 func (t *intake) offer(l *link, header, body []byte) bool {
-	take := l.s.cfg.overlay.Intake
+	take := l.s.cfg.wired().Intake
 	if take == nil {
 		return false
 	}
@@ -330,71 +327,4 @@ func (t *intake) offer(l *link, header, body []byte) bool {
 		t.batch.Flush()
 	}
 	return taken
-}
-
-// Later represents a request that will be answered asynchronously. It counts as a running handler until Reply
-// or Drop is called.
-//
-// Deprecated:
-// Internal to Parley. Return the reply from the handler, which may block.
-type Later struct {
-	link   *link
-	cost   int
-	header [wire.WordSize]byte
-}
-
-// Later takes over the request that was passed to Overlay.Intake, so that it can be answered asynchronously.
-// ok is false if a limit has been reached or the request came through a bridge.
-//
-// Deprecated:
-// Internal to Parley. Return the reply from the handler, which may block.
-func (in *Inbound) Later() (_ Later, ok bool) {
-	l, cost := in.run.link, messageCost+len(in.Body)
-	if len(in.run.header) != wire.WordSize || int(l.owed.Load()+l.running.Load()) >= l.s.cfg.InFlight || !l.credit.TryAcquire(cost) {
-		return Later{}, false
-	}
-	if !l.s.total.TryAcquire(cost) {
-		l.credit.Release(cost)
-		return Later{}, false
-	}
-	l.owed.Add(1)
-	l.handlers.Add(1)
-	return Later{l, cost, [wire.WordSize]byte(in.run.header)}, true
-}
-
-// Reply queues head and body as the reply, which is sent when b is flushed. It never blocks and retains
-// neither slice. Their combined size must not exceed Config.MaxMessage.
-func (r Later) Reply(head, body []byte, b *flush.Batch) {
-	l := r.link
-	queued, err := l.out.OfferCopy(r.header[:], head, body)
-	switch {
-	case queued:
-		b.Add(l.out)
-	case err != nil:
-		l.loseReply(err)
-	default:
-		r.replyInBackground(slices.Concat(head, body))
-		return
-	}
-	r.Drop()
-}
-
-// replyInBackground sends reply from a new goroutine, which waits for queue space and counts as the request's
-// handler.
-func (r Later) replyInBackground(reply []byte) {
-	r.link.charge(len(reply))
-	r.cost += len(reply)
-	go func() {
-		defer r.Drop()
-		r.link.reply(stream.Coalesced, r.header[:], reply, nil)
-	}()
-}
-
-// Drop completes the request without a reply.
-func (r Later) Drop() {
-	l := r.link
-	l.credit.Release(r.cost)
-	l.s.total.Release(r.cost)
-	l.owed.Add(-1)
-	l.handlers.Done()
 }

@@ -72,7 +72,7 @@ type reading struct {
 	turn    uint64    // link.turn when the running inline handler started; 0 if there is none, or for a Puller
 	size    int       // size of the current request, in bytes
 	readAt  time.Time // when the current request was read
-	header  []byte    // header of the request that is passed to Overlay.Intake
+	header  []byte    // header of the request that is passed to Intake
 	pulling bool      // a Puller's handler is running
 	taken   bool
 	tail    []byte

@@ -272,7 +272,7 @@ func TestRenewalKeepsTheOldConnection(t *testing.T) {
 		for dialer, listener := range map[*sp.Socket]*sp.Socket{req.Socket: rep.Socket, pull.Socket: push.Socket} {
 			url, err := listener.Listen(anyTLSPort)
 			must(t, err, dialer.Dial(url), dialer.WaitConnected(t.Context(), 1))
-			listener.StopListening()
+			sp.StopListening(listener)
 		}
 		time.Sleep(40 * time.Minute)
 		_, err = req.Request(within(t, soon), []byte("x"))

@@ -3,6 +3,7 @@ package sp
 import (
 	"context"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/parley-mesh/parley/internal/await"
@@ -27,7 +28,7 @@ func (s *Socket) Shutdown(ctx context.Context) error {
 
 func (s *Socket) shutdownLinks(ctx context.Context) error {
 	if s.role.serves && s.withdraw(s.listening) {
-		s.LetGo(ctx) // waits for the followers to learn of the withdrawal
+		s.letGo(ctx) // waits for the followers to learn of the withdrawal
 	}
 	s.stopReceiving()
 	if !s.awaitHandshakes(ctx) && !s.isClosing() {
@@ -184,5 +185,27 @@ func (s *Socket) lingerAfter(ctx context.Context, delay time.Duration) (context.
 	return longer, func() {
 		stop()
 		cancel(nil)
+	}
+}
+
+// stopListening closes the TCP and TLS listeners. Existing connections stay open, so a server can wait for its
+// last clients.
+func (s *Socket) stopListening() {
+	for _, l := range s.listening() {
+		if !l.foreign {
+			l.stopAccepting()
+		}
+	}
+}
+
+// letGo calls stopListening and waits for the accepted connections to close. It waits for at most two
+// seconds or half of the time remaining in ctx, and returns early if the socket is closed.
+func (s *Socket) letGo(ctx context.Context) {
+	ctx, cancel := await.Share(ctx, 0.5)
+	defer cancel()
+	ctx, cancel = context.WithTimeout(ctx, withdrawalTimeout)
+	defer cancel()
+	for s.stopListening(); slices.ContainsFunc(s.listening(), (*listener).isUsed) && ctx.Err() == nil && !s.isClosing(); {
+		queue.Wait(ctx, s.closing, withdrawalTimeout/200)
 	}
 }

@@ -6,6 +6,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/monitor/failing"
 )
 
@@ -139,7 +140,7 @@ func (r *Reporter) Handlers() []Handler {
 }
 
 func (r *Reporter) failingTopics() (all []Handler) {
-	for _, s := range r.parts.Mail.Failing().Streaks() {
+	for _, s := range friend.Of(r.parts.Mail).Failing().Streaks() {
 		all = append(all, Handler{
 			Topics: []string{s.Topic}, FailedInARow: s.Failed, NotNowInARow: s.NotNow, FewJobs: s.Jobs.Few(),
 			FailingSince: s.First, LastFailure: s.Error, LastFailureAt: s.Last,

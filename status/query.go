@@ -93,7 +93,7 @@ func (r *Reporter) answer(ctx context.Context, from string, body []byte) ([]byte
 	if len(body) > maxQuery || json.Unmarshal(body, &q) != nil {
 		return nil, errors.New("the status query is malformed")
 	}
-	limit := min(maxReport, r.parts.Mail.MaxReserved())
+	limit := min(maxReport, friend.Of(r.parts.Mail).MaxReserved())
 	if q.Backlog {
 		report := new(Report)
 		friend.Of(report).backlog = r.reportBacklog(q.Group)

@@ -60,7 +60,7 @@ func (h slotted) GroupLoad(string) (slots, running int, queues []*unicast.Slots)
 // A starter adapts a Handler to a Starter. It counts the calls of Start and Handle.
 type starter struct {
 	slotted
-	start            func(p *unicast.Pending, m *unicast.Message, b *flush.Batch) bool
+	start            func(p wiring.Pending, m *unicast.Message, b *flush.Batch) bool
 	started, handled atomic.Int64
 }
 
@@ -69,14 +69,14 @@ func (s *starter) Handle(ctx context.Context, m unicast.Message) ([]byte, error)
 	return s.slotted.Handle(ctx, m)
 }
 
-func (s *starter) Start(p *unicast.Pending, m *unicast.Message, b *flush.Batch) bool {
+func (s *starter) Start(p wiring.Pending, m *unicast.Message, b *flush.Batch) bool {
 	s.started.Add(1)
 	return s.start(p, m, b)
 }
 
 // polling returns a Starter that runs h in a goroutine, and cancels h's context when Pending.Err reports an error.
 func polling(h slotted) *starter {
-	return &starter{slotted: h, start: func(p *unicast.Pending, m *unicast.Message, _ *flush.Batch) bool {
+	return &starter{slotted: h, start: func(p wiring.Pending, m *unicast.Message, _ *flush.Batch) bool {
 		msg := *m
 		msg.Body = bytes.Clone(m.Body)
 		ctx, cancel := context.WithCancelCause(context.Background())
@@ -105,7 +105,7 @@ func polling(h slotted) *starter {
 
 // echoing returns a Starter that answers within Start.
 func echoing(slots *unicast.Slots) *starter {
-	return &starter{slotted: slotted{echo, slots}, start: func(p *unicast.Pending, m *unicast.Message, b *flush.Batch) bool {
+	return &starter{slotted: slotted{echo, slots}, start: func(p wiring.Pending, m *unicast.Message, b *flush.Batch) bool {
 		p.Finish(m.Body, nil, b)
 		return true
 	}}
@@ -155,7 +155,7 @@ func optionsOf(o wiring.CallOptions) []unicast.CallOption {
 }
 
 func byStart(t testing.TB, ctx context.Context, m *unicast.Messenger, to, body string, timeout time.Duration, o wiring.CallOptions) (completions, func()) {
-	result, c := make(completions, 2), new(unicast.Call)
+	result, c := make(completions, 2), new(wiring.Call)
 	if !friend.Of(m).Start(ctx, c, codec.KindRequest, to, "t", []byte(body), timeout, o, result, nil) {
 		t.Error("Start declined the call")
 		result.Complete(nil, "", errors.New("declined"), nil)
@@ -172,7 +172,7 @@ type flood struct {
 }
 
 type floodCall struct {
-	unicast.Call
+	wiring.Call
 	f    *flood
 	body []byte
 }
@@ -206,7 +206,7 @@ func (f *flood) run(n int) {
 		}
 		c := <-f.idle
 		c.body[0]++
-		if !f.m.Start(context.Background(), &c.Call, codec.KindRequest, f.to, "t", c.body, waitLimit, c, &b) {
+		if !friend.Of(f.m).Start(context.Background(), &c.Call, codec.KindRequest, f.to, "t", c.body, waitLimit, wiring.CallOptions{}, c, &b) {
 			f.t.Fatal("Start declined the call")
 		}
 	}

@@ -106,7 +106,7 @@ func TestStartedKeyIsHandledOnce(t *testing.T) {
 func TestReplyUnderAKeyIsCopied(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newWorld()
-		w.listen(t, "node2", &starter{slotted: slotted{echo, nil}, start: func(p *unicast.Pending, _ *unicast.Message, b *flush.Batch) bool {
+		w.listen(t, "node2", &starter{slotted: slotted{echo, nil}, start: func(p wiring.Pending, _ *unicast.Message, b *flush.Batch) bool {
 			reply := []byte("ok")
 			p.Finish(reply, nil, b)
 			clear(reply)

@@ -6,33 +6,16 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/limit/timeout"
 	"github.com/parley-mesh/parley/internal/monitor/meter"
 	"github.com/parley-mesh/parley/internal/net/flush"
 	"github.com/parley-mesh/parley/internal/protocol"
+	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/sp"
 	"github.com/parley-mesh/parley/unicast/internal/jobs"
 	"github.com/parley-mesh/parley/unicast/internal/once"
 	"github.com/parley-mesh/parley/unicast/internal/peer"
 )
-
-// Starter is a [Handler] that can answer messages asynchronously, without a blocked goroutine for each one.
-// Its Handle method may block for a long time, so the Messenger never calls Handle on the goroutine that reads
-// a connection.
-//
-// Some messages go to Handle instead of Start: the first message that the Messenger receives, [Accepted]
-// messages, messages that have to wait, and messages from this node or through a relay. A Starter that is
-// wrapped in middleware or another Handler is treated as an ordinary Handler.
-//
-// Deprecated:
-// Internal to Parley. Use a [Handler].
-type Starter interface {
-	// Start begins handling a Send or Request whose sender is waiting for the result. If it returns true, it
-	// must arrange for [Pending.Finish] to be called. If it returns false, it must have done nothing, and the
-	// message is passed to Handle. Start must not block, or retain m or m.Body.
-	Start(p *Pending, m *Message, b *flush.Batch) bool
-}
 
 // A startRoute caches the handler lookup and the authorization for one combination of message kind, sender and topic on
 // a connection.
@@ -40,7 +23,7 @@ type startRoute struct {
 	rules   rulesVersion
 	env     codec.Envelope // only Kind, From and Topic are set
 	handler Handler
-	starter Starter // nil if the messages must take the slow path
+	starter wiring.Starter[Message] // nil if the messages must take the slow path
 }
 
 // intake holds an inbound connection's state for passing messages to a Starter. Only the goroutine that reads the
@@ -58,12 +41,12 @@ type intake struct {
 func detachIfMayBlock(env *codec.Envelope, in *sp.Inbound) {
 	class := peer.ClassOf(env.Topic, isJob(env))
 	if env.Extras.Resent || env.Extras.Key != "" || class == peer.Outbox || class == peer.Broadcast || class == peer.Jobs && protocol.IsReserved(env.Topic) {
-		in.Detach()
+		inbound.Detach(in)
 	}
 }
 
 func isStarter(h Handler) bool {
-	_, ok := h.(Starter)
+	_, ok := h.(wiring.Starter[Message])
 	return ok
 }
 
@@ -88,7 +71,7 @@ func (m *Messenger) onIntake(in *sp.Inbound, b *flush.Batch) bool {
 	if r.starter == nil {
 		return false
 	}
-	p := &Pending{m: m, route: r, id: env.ID}
+	p := &pendingMessage{m: m, route: r, id: env.ID}
 	if !p.admit(conn, env, in) {
 		return false
 	}
@@ -123,7 +106,7 @@ func (m *Messenger) startRouteFor(t *intake, env *codec.Envelope, in *sp.Inbound
 	r := &startRoute{rules: rules, env: codec.Envelope{Kind: env.Kind, From: env.From, Topic: env.Topic}}
 	if m.isProven(env, in) {
 		r.handler, _ = find(m.handler, env.Topic)
-		r.starter, _ = r.handler.(Starter)
+		r.starter, _ = r.handler.(wiring.Starter[Message])
 	}
 	t.routes[t.added%len(t.routes)] = r
 	t.added++
@@ -132,9 +115,9 @@ func (m *Messenger) startRouteFor(t *intake, env *codec.Envelope, in *sp.Inbound
 
 // admit acquires the resources needed to run a handler, without blocking. If any is unavailable, admit releases the
 // others and returns false.
-func (p *Pending) admit(conn *inboundConn, env *codec.Envelope, in *sp.Inbound) (ok bool) {
+func (p *pendingMessage) admit(conn *inboundConn, env *codec.Envelope, in *sp.Inbound) (ok bool) {
 	m := p.m
-	p.later, ok = in.Later()
+	p.later, ok = inbound.Later(in)
 	if !ok {
 		return false
 	}
@@ -142,8 +125,7 @@ func (p *Pending) admit(conn *inboundConn, env *codec.Envelope, in *sp.Inbound) 
 		p.later.Drop()
 		return false
 	}
-	p.ctx.Parent, p.ctx.Until, p.ctx.run.Context = m.ctx, in.ReadAt().Add(m.cfg.handlingTime(env.Timeout)), &p.ctx.Lazy
-	friend.Own(&p.pendingFriend).Deadline = p.ctx.Until
+	p.ctx.Parent, p.ctx.Until, p.ctx.run.Context = m.ctx, inbound.ReadAt(in).Add(m.cfg.handlingTime(env.Timeout)), &p.ctx.Lazy
 	if isJob(env) {
 		ok = p.takeSlot(env)
 	} else if ok = conn.tryAcquirePermit(m.cfg.concurrentCalls()); ok {
@@ -163,7 +145,7 @@ func (p *Pending) admit(conn *inboundConn, env *codec.Envelope, in *sp.Inbound) 
 
 // beginNew records the sequence number and the idempotency key of env, and reports whether both were new. If either
 // is a duplicate, it records neither.
-func (p *Pending) beginNew(env *codec.Envelope) bool {
+func (p *pendingMessage) beginNew(env *codec.Envelope) bool {
 	beginNumber := func() bool { return p.m.seen.BeginNew(&p.ctx.run, env, env.ID.Seq(), len(env.Body)) }
 	if env.Extras.Key == "" {
 		return beginNumber()
@@ -175,7 +157,7 @@ func (p *Pending) beginNew(env *codec.Envelope) bool {
 	return isFirst
 }
 
-func (p *Pending) takeSlot(env *codec.Envelope) bool {
+func (p *pendingMessage) takeSlot(env *codec.Envelope) bool {
 	g, j := &p.m.groups, &env.Extras.Job
 	count := g.countersOf(j)
 	count.active.Add(1) // must precede the membership check, or DrainGroup could miss the job
@@ -192,19 +174,13 @@ func (p *Pending) takeSlot(env *codec.Envelope) bool {
 	return false
 }
 
-// Pending is a message that a [Starter] has accepted but not yet answered. It counts as a running handler, so
-// Shutdown and Close wait for it.
-//
-// Deprecated:
-// Internal to Parley. Use a [Handler].
-type Pending struct {
-	pendingFriend
-
+// pendingMessage implements wiring.Pending. It counts as a running handler, so Shutdown and Close wait for it.
+type pendingMessage struct {
 	m        *Messenger
 	route    *startRoute
 	id       codec.ID
 	ctx      execution
-	later    sp.Later
+	later    wiring.Later
 	span     meter.Span
 	answered atomic.Bool // prevents a second answer if Start panics after handing p off
 
@@ -223,7 +199,7 @@ type Pending struct {
 //
 // Finish must be called exactly once, from any goroutine, and p must not be used afterward. It never blocks,
 // calls the Handler or retains reply.
-func (p *Pending) Finish(reply []byte, err error, b *flush.Batch) {
+func (p *pendingMessage) Finish(reply []byte, err error, b *flush.Batch) {
 	if p.answered.Swap(true) {
 		// Start panicked after handing p off, and recoverPanic has already answered.
 		return
@@ -239,14 +215,16 @@ func (p *Pending) Finish(reply []byte, err error, b *flush.Batch) {
 
 // Err returns nil while the context that Handler.Handle would have received is active, and its cause once it is done.
 // Err does not acquire any lock that is held during a call to Starter.Start.
-func (p *Pending) Err() error {
+func (p *pendingMessage) Err() error {
 	if p.ctx.Err() == nil {
 		return nil
 	}
 	return context.Cause(&p.ctx)
 }
 
-func (p *Pending) start(msg *Message, b *flush.Batch) {
+func (p *pendingMessage) Deadline() time.Time { return p.ctx.Until }
+
+func (p *pendingMessage) start(msg *Message, b *flush.Batch) {
 	m := p.m
 	m.watchSenders()
 	p.span = m.timings.handlers[msg.Kind].Start(p.id.Seq())
@@ -261,7 +239,7 @@ func (p *Pending) start(msg *Message, b *flush.Batch) {
 	returned = true
 }
 
-func (p *Pending) handle(msg Message) {
+func (p *pendingMessage) handle(msg Message) {
 	returned := false
 	defer p.recoverPanic(&returned)
 	reply, err := handleWithin(&p.ctx, p.route.handler, timeout.None, msg)
@@ -270,7 +248,7 @@ func (p *Pending) handle(msg Message) {
 }
 
 // recoverPanic answers the message with a panic status if the handler did not return normally. It must be deferred.
-func (p *Pending) recoverPanic(returned *bool) {
+func (p *pendingMessage) recoverPanic(returned *bool) {
 	if *returned {
 		return
 	}
@@ -280,7 +258,7 @@ func (p *Pending) recoverPanic(returned *bool) {
 	}
 }
 
-func (p *Pending) answer(a once.Answer, b *flush.Batch) {
+func (p *pendingMessage) answer(a once.Answer, b *flush.Batch) {
 	m := p.m
 	r := codec.Reply{ID: p.id, Status: a.Status, Text: a.Text, Body: a.Body}
 	if a.Status != codec.StatusOK {
@@ -311,7 +289,7 @@ func (p *Pending) answer(a once.Answer, b *flush.Batch) {
 
 // release frees the connection's concurrency permit or, for a job, its slot. took is the job's duration, or 0 to
 // leave it out of the slot statistics.
-func (p *Pending) release(took time.Duration) {
+func (p *pendingMessage) release(took time.Duration) {
 	if p.count == nil {
 		p.permitConn.releasePermit()
 		return

@@ -4,6 +4,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/net/flush"
 	"github.com/parley-mesh/parley/unicast/internal/peer"
 )
@@ -11,7 +12,7 @@ import (
 // sweepPeriod is the interval at which the contexts and links of asynchronous calls are checked.
 const sweepPeriod = 25 * time.Millisecond
 
-// asyncCalls tracks the calls made with [Messenger.Start], which the agent uses to avoid a goroutine per call. A single
+// asyncCalls tracks the calls made with messengerAPI.Start, which the agent uses to avoid a goroutine per call. A single
 // goroutine (see run) advances the calls and enforces deadlines and cancellation. The number of calls is not limited
 // here, so callers must limit it.
 type asyncCalls struct {
@@ -19,7 +20,7 @@ type asyncCalls struct {
 
 	// mu also guards the calls. It is acquired before the locks of group queues, slot queues and connections.
 	mu      sync.Mutex
-	first   *Call
+	first   *asyncCall
 	count   uint64
 	encoder peer.Encoder
 	alarm   *time.Timer   // triggers sweep; nil until the run goroutine is started
@@ -28,8 +29,8 @@ type asyncCalls struct {
 	handedOver uint64 // total number of calls moved to the slow path; guarded by mu
 	slowCalls  sync.WaitGroup
 
-	readyMu sync.Mutex // acquired after all other locks
-	ready   []*Call    // calls whose wait has finished
+	readyMu sync.Mutex   // acquired after all other locks
+	ready   []*asyncCall // calls whose wait has finished
 	wakeup  chan struct{}
 }
 
@@ -45,7 +46,7 @@ func (u *asyncCalls) isServingLocked() bool {
 }
 
 // addLocked adds c to the list, and returns the total number of calls added so far. u.mu is held.
-func (u *asyncCalls) addLocked(c *Call, now time.Duration) uint64 {
+func (u *asyncCalls) addLocked(c *asyncCall, now time.Duration) uint64 {
 	c.next, u.first = u.first, c
 	if c.next != nil {
 		c.next.prev = c
@@ -56,7 +57,7 @@ func (u *asyncCalls) addLocked(c *Call, now time.Duration) uint64 {
 }
 
 // removeLocked removes c from the list, which gives the caller exclusive access to c. u.mu is held.
-func (u *asyncCalls) removeLocked(c *Call) {
+func (u *asyncCalls) removeLocked(c *asyncCall) {
 	if c.prev == nil {
 		u.first = c.next
 	} else {
@@ -79,7 +80,7 @@ func (u *asyncCalls) sweepByLocked(deadline, now time.Duration) {
 	}
 }
 
-func (u *asyncCalls) wake(c *Call) {
+func (u *asyncCalls) wake(c *asyncCall) {
 	u.readyMu.Lock()
 	u.ready = append(u.ready, c)
 	first := len(u.ready) == 1
@@ -102,7 +103,7 @@ func (u *asyncCalls) run() {
 	alarm, closed := u.alarm, u.m.ctx.Done()
 	u.mu.Unlock()
 	defer alarm.Stop()
-	var spare []*Call
+	var spare []*asyncCall
 	var b flush.Batch
 	for closed != nil || !u.isEmpty() {
 		select {
@@ -126,7 +127,7 @@ func (u *asyncCalls) isEmpty() bool {
 }
 
 // advanceReady swaps u.ready with spare, and returns the old slice for reuse.
-func (u *asyncCalls) advanceReady(spare []*Call, b *flush.Batch) []*Call {
+func (u *asyncCalls) advanceReady(spare []*asyncCall, b *flush.Batch) []*asyncCall {
 	u.readyMu.Lock()
 	ready := u.ready
 	u.ready = spare
@@ -137,7 +138,7 @@ func (u *asyncCalls) advanceReady(spare []*Call, b *flush.Batch) []*Call {
 	defer u.mu.Unlock()
 	for _, c := range ready {
 		if conn := c.advanceLocked(now); conn != nil {
-			b.Add(conn)
+			b.Add(friend.Of(conn))
 		}
 	}
 	clear(ready)

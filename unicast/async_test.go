@@ -114,8 +114,6 @@ var scenarios = []struct {
 	{"headers", "ok", func(s *scene) completions {
 		h, _ := codec.NewHeaders("a", "b")
 		ctx := codec.WithHeaders(s.t.Context(), h)
-		first, _ := byRequest(s.t, ctx, s.sender, s.to, "ok", time.Minute, wiring.CallOptions{}) // learns the peer's protocol level
-		<-first
 		result, _ := s.request(s.t, ctx, s.sender, s.to, "ok", time.Minute, wiring.CallOptions{})
 		return result
 	}},
@@ -295,7 +293,7 @@ func TestStartDeclines(t *testing.T) {
 		var options wiring.CallOptions
 		declines := func(why string, ctx context.Context, to, topic string, size int) {
 			before := m.Stats()
-			if friend.Of(m).Start(ctx, new(unicast.Call), codec.KindSend, to, topic, make([]byte, size), time.Second, options, make(completions, 1), nil) {
+			if friend.Of(m).Start(ctx, new(wiring.Call), codec.KindSend, to, topic, make([]byte, size), time.Second, options, make(completions, 1), nil) {
 				t.Errorf("Start accepted a call %s", why)
 			} else if s := m.Stats(); s.Send != before.Send || s.InFlight != 0 {
 				t.Errorf("a declined call %s was counted: %+v", why, s)
@@ -356,10 +354,10 @@ func TestCancelRacesWithCompletion(t *testing.T) {
 			var callers sync.WaitGroup
 			for range 16 {
 				callers.Go(func() {
-					c := new(unicast.Call)
+					c := new(wiring.Call)
 					for i := range 50 {
 						result := make(completions, 1)
-						if !m.Start(t.Context(), c, codec.KindRequest, to, "t", []byte("ok"), waitLimit, result, nil) {
+						if !friend.Of(m).Start(t.Context(), c, codec.KindRequest, to, "t", []byte("ok"), waitLimit, wiring.CallOptions{}, result, nil) {
 							t.Error("Start declined the call")
 							return
 						}
@@ -385,7 +383,7 @@ func TestCancelRacesWithCompletion(t *testing.T) {
 func TestMessageIsAnsweredWhenStartDeclinesOrPanics(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newWorld()
-		there := w.listen(t, "node2", &starter{slotted: slotted{echo, nil}, start: func(_ *unicast.Pending, m *unicast.Message, _ *flush.Batch) bool {
+		there := w.listen(t, "node2", &starter{slotted: slotted{echo, nil}, start: func(_ wiring.Pending, m *unicast.Message, _ *flush.Batch) bool {
 			switch string(m.Body) {
 			case "panic":
 				panic("no")

@@ -27,8 +27,7 @@
 //	defer mail.Close()
 //	reply, err := mail.Request(ctx, "node2", "orders.create", body)
 //
-// A Messenger is running as soon as Listen returns. Do not call Messenger.Start, which is an internal way to
-// send an asynchronous call; use Request, Send or Push.
+// A Messenger is running as soon as Listen returns.
 //
 // To send to all nodes, use package [github.com/parley-mesh/parley/broadcast]. To persist messages for nodes
 // that may be down, use package [github.com/parley-mesh/parley/outbox].
@@ -151,13 +150,12 @@
 // it works. [ReportVia] and [Message].Via report the relay, and [RelayOff] disables relaying.
 //
 // With certificates, TLS is end-to-end, so the relay can only delay or drop the connection. Relays are cluster
-// members, so a Messenger with a different kind of Directory has none. Nodes that run earlier versions relay
-// only for each other, but this node accepts the messages that they relay to it.
+// members, so a Messenger with a different kind of Directory has none.
 //
 // # Reserved topics and deprecated names
 //
 // Topics that start with '$' are reserved for packages such as broadcast, outbox and rekey.
 //
-// Names marked Deprecated exist for use by other Parley packages. They keep working, and the comment of each
-// gives the alternative for applications.
+// Names marked Deprecated are required by the interfaces of other Parley packages. The comment of each gives the
+// alternative for applications.
 package unicast

@@ -84,8 +84,7 @@ type RemoteError struct {
 	Panic       bool   // the handler panicked; its node logged the stack
 
 	// ExitCode and Output are set if the handler of a request was a command, as with "parley listen --exec". Output is
-	// its standard output, and Text includes the end of its standard error. ExitCode is 0 for other handlers, and for
-	// receivers that run an older version.
+	// its standard output, and Text includes the end of its standard error. ExitCode is 0 for other handlers.
 	ExitCode int
 	Output   string
 
@@ -196,7 +195,7 @@ func (f *Failure) Is(target error) bool {
 //
 //	not_found: no order 7 [failure code=not_found detail=eyJpZCI6N30]
 //
-// This encoding works with every release, because replies, stream resets, relays and recorded results all carry the
+// This encoding works everywhere, because replies, stream resets, relays and recorded results all carry the
 // error text. The code is query-escaped; text= and detail= are unpadded base64url. text= is omitted when the message
 // before the trailer is "code: text". The limits below keep the total within codec.MaxText.
 const (
@@ -267,4 +266,23 @@ func printable(s string, limit int) string {
 		return r
 	}, s)
 	return strings.ToValidUTF8(s[:min(len(s), limit)], "")
+}
+
+// EncodeHandlerError converts a handler's error to the status and text that represent it in a reply. A
+// rejection (see [IsRejection]) is encoded as an ordinary handler error.
+func (messengerAPI) EncodeHandlerError(err error) (codec.Status, string) {
+	if IsRejection(err) || !errors.Is(err, ErrNoResult) {
+		return codec.StatusHandlerError, errorText(err)
+	}
+	return statusOf(context.Background(), new(codec.Envelope), err), errorText(err)
+}
+
+// DecodeHandlerError converts a status and text from EncodeHandlerError back to an outcome and an error. The
+// node and topic identify the handler that failed.
+func (messengerAPI) DecodeHandlerError(node, topic string, status codec.Status, text string) (Outcome, error) {
+	if status != codec.StatusHandlerError && status != codec.StatusTimeout {
+		status = codec.StatusForgotten // the handler received the message, so the outcome must not be NotDelivered
+	}
+	_, e := outcome(&codec.Envelope{To: node, Topic: topic}, &codec.Reply{Status: status, Text: text})
+	return e.Outcome, e.Err
 }

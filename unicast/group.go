@@ -147,45 +147,12 @@ func (m *Messenger) GroupStatsOf(ctx context.Context, node string) (map[string]G
 	return all, nil
 }
 
-// Job is a request on a reserved topic that is sent to one group member with a free slot; see
-// [Messenger.Dispatch].
-//
-// Deprecated:
-// Internal to Parley. Use [Messenger.Request] with a group, such as "@workers".
-type Job struct {
-	Group    string // the destination group, such as "@workers"
-	Topic    string // the application's topic, which determines the slots that the job uses on the member
-	Reserved string // the reserved topic; its ReservedFunc occupies a slot while it runs
-	Body     []byte
-
-	// Prepare, if set, returns the body to send instead of Body. It is called once a member has been chosen,
-	// usually after that member has reserved a slot. It is called again only if the attempt was NotDelivered
-	// or the call is Idempotent. If Prepare returns an error, the call fails.
-	Prepare func(member string) ([]byte, error)
-
-	// Rejected, if set, is called when a body from Prepare was not delivered, and the job goes back to waiting for a
-	// member.
-	Rejected func(cause error)
-
-	// Members, if not empty, lists the nodes to use instead of the group's members in the Directory. The list
-	// applies to all waiting jobs with the same Group, Topic and Reserved. The nodes do not need to have
-	// entered Group.
-	Members []string
-
-	// Revision is the version number of Members. A list with a lower revision never replaces one with a higher
-	// revision.
-	Revision uint64
-
-	// Timeout, if positive, is the timeout for the member's handler, measured from when the member receives
-	// the job.
-	Timeout time.Duration
-
-	// Avoid lists members that receive the job only if no other member can.
-	Avoid []string
-}
-
-func (j *Job) key() jobs.Key {
-	return jobs.Key{Group: j.Group, Topic: j.Topic, Reserved: j.Reserved, Kind: codec.KindRequest, Unlisted: len(j.Members) > 0}
+// A jobSpec describes a job apart from its envelope. Only the job of a Feed has more than a group.
+type jobSpec struct {
+	group      string
+	topic      string        // the application's topic, which determines the slots that the job uses on the member
+	isUnlisted bool          // the member need not have entered the group
+	timeout    time.Duration // if positive, limits the member's handler from when the member receives the job
 }
 
 // groups sends and receives jobs, which are messages addressed to a group. It performs the I/O, while package jobs

@@ -4,15 +4,15 @@ import (
 	"context"
 	"testing"
 
+	"github.com/parley-mesh/parley/internal/friend"
+	"github.com/parley-mesh/parley/internal/testutil/feedtest"
+	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/unicast"
 )
 
 // A job goes to a member on its Avoid list when the only other member turns out to be unreachable.
 func TestJobStopsAvoidingWhenNoOtherMemberIsReachable(t *testing.T) {
-	for name, prepare := range map[string]func(string) ([]byte, error){
-		"sent directly": nil,
-		"queued":        func(string) ([]byte, error) { return nil, nil },
-	} {
+	for name, isStored := range map[string]bool{"sent directly": false, "queued": true} {
 		runSimulated(t, name, func(t *testing.T) {
 			w := newWorld()
 			front := w.listen(t, "front", nil, unicast.Config{})
@@ -23,8 +23,12 @@ func TestJobStopsAvoidingWhenNoOtherMemberIsReachable(t *testing.T) {
 			if err := w.node("unreachable").Advertise(unicast.ServiceRep, ":1"); err != nil {
 				t.Fatal(err)
 			}
-			_, member, err := front.Dispatch(within(t), unicast.Job{Group: "@workers", Topic: "job", Reserved: "$job",
-				Members: []string{"avoided", "unreachable"}, Avoid: []string{"avoided"}, Prepare: prepare})
+			cfg := wiring.FeedConfig{Group: "@workers", Topic: "job", Reserved: "$job",
+				Members: []string{"avoided", "unreachable"}, Avoid: []string{"avoided"}, Stored: isStored}
+			_, member, err := feedtest.Send(within(t), friend.Of(front), cfg, nil)
+			if member == "unreachable" { // the caller of a Feed offers a job again if it was not delivered
+				_, member, err = feedtest.Send(within(t), friend.Of(front), cfg, nil)
+			}
 			if err != nil || member != "avoided" {
 				t.Errorf("got member %q, %v; want avoided, nil", member, err)
 			}

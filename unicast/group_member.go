@@ -27,8 +27,13 @@ type runningJob struct {
 type jobKey struct{}
 
 func (e *execution) Value(key any) any {
-	if key == (jobKey{}) {
+	switch {
+	case key == (jobKey{}):
 		return e.job
+	case key == (wiring.JobOriginKey{}) && e.job != nil:
+		return wiring.JobOrigin{Group: e.job.group, RoundTrip: e.job.roundTrip}
+	case key == (wiring.JobOriginKey{}):
+		return wiring.JobOrigin{} // hides the origin of a job whose handler has made this call
 	}
 	return e.callContext.Value(key)
 }
@@ -43,12 +48,12 @@ func jobOf(ctx context.Context) runningJob {
 // slotsFor returns the slots that limit job j, or nil if there is no limit. topic is the topic of its envelope.
 func (g *groups) slotsFor(j *codec.Job, topic string) *jobs.Slots {
 	if !protocol.IsReserved(topic) {
-		return g.m.Slots(j.Group, topic).unwrap()
+		return g.m.handlerSlots(j.Group, topic).unwrap()
 	}
 	if l, ok := g.limiters.Load(topic); ok {
 		return l.(Limiter).Slots(j.Group, j.Topic).unwrap()
 	}
-	return g.m.Slots(j.Group, j.Topic).unwrap()
+	return g.m.handlerSlots(j.Group, j.Topic).unwrap()
 }
 
 // serves reports whether this node currently accepts job j as a member of its group. topic is the topic of its
@@ -256,6 +261,6 @@ func (g *groups) runInBackground(job *runningJob, slot *heldSlot, item backlogIt
 // nil.
 func detach(in *sp.Inbound) {
 	if in != nil {
-		in.Detach()
+		inbound.Detach(in)
 	}
 }

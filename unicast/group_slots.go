@@ -118,3 +118,33 @@ func (h *heldSlot) release(took time.Duration) {
 		h.slots.Finish(took)
 	}
 }
+
+// handlerSlots returns the slots that limit the Handler's concurrency for messages with the given group and topic. It
+// returns nil if there is no limit.
+func (m *Messenger) handlerSlots(group, topic string) *Slots {
+	for h := m.handler; ; {
+		if l, ok := h.(Limiter); ok {
+			if s := l.Slots(group, topic); s != nil {
+				return s
+			}
+		}
+		switch x := h.(type) {
+		case *Mux:
+			h = x.handlers.find(topic)
+		case wrapper:
+			h = x.Unwrap()
+		default:
+			return nil
+		}
+	}
+}
+
+// ReserveSlots makes jobs that are sent to a reserved topic use the slots of l instead of the Handler's slots.
+// Passing nil restores the default.
+func (a messengerAPI) ReserveSlots(topic string, l Limiter) {
+	if l == nil {
+		a.m.groups.limiters.Delete(topic)
+	} else {
+		a.m.groups.limiters.Store(topic, l)
+	}
+}

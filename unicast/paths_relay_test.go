@@ -3,12 +3,9 @@ package unicast_test
 import (
 	"bytes"
 	"context"
-	"encoding/binary"
 	"errors"
 	"fmt"
-	"io"
 	"net"
-	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -22,7 +19,6 @@ import (
 	"github.com/parley-mesh/parley/internal/net/underlay"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/parleytest"
-	"github.com/parley-mesh/parley/sp"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -203,8 +199,8 @@ func TestRelayOffUsesNoRelayButAcceptsRelayedMessages(t *testing.T) {
 		c.CutLink("off", "node1")
 		begun := time.Now()
 		wantFailure(t, off.Push(t.Context(), "node1", "", nil), unicast.NotDelivered)
-		if took := time.Since(begun); took > 2*time.Second || len(off.Relays("node1")) > 0 {
-			t.Errorf("the push failed after %v with relays %v, want within 2s and no relays", took, off.Relays("node1"))
+		if took := time.Since(begun); took > 2*time.Second {
+			t.Errorf("the push failed after %v, want within 2s", took)
 		}
 		if relayTo(t, m, "off") == "" {
 			t.Error("the message went directly, want a relay")
@@ -403,67 +399,8 @@ func TestRoundTripExcludesWaitForDirectDial(t *testing.T) {
 		m, _, _ := triangle(c, echo)
 		c.CutLink("node1", "node2")
 		relayTo(t, m, "node2")
-		if trip := m.RoundTrip("node2"); trip == 0 || trip > 20*time.Millisecond {
+		if trip := friend.Of(m).RoundTrip("node2"); trip == 0 || trip > 20*time.Millisecond {
 			t.Errorf("got round trip %v, want up to 20ms", trip)
-		}
-	})
-}
-
-func TestDialThroughANamedRelay(t *testing.T) {
-	inCluster(t, func(t *testing.T, c *parleytest.Cluster) {
-		m, _, _ := triangle(c, echo)
-		if relays := m.Relays("node2"); !slices.Equal(relays, []string{"node3"}) {
-			t.Errorf("got relays %v, want [node3]", relays)
-		}
-		instance := c.Node("node2").Cluster.Instance()
-		conn, err := m.DialThrough(t.Context(), "node3", "node2", instance)
-		if err != nil {
-			t.Fatal(err)
-		}
-		defer conn.Close()
-		if at := conn.RemoteAddr().String(); at != c.Node("node3").Addr() {
-			t.Errorf("connected to %s, want node3's address", at)
-		}
-		if _, err := m.DialThrough(t.Context(), "node3", "node2", instance+1); err == nil {
-			t.Error("DialThrough succeeded for the wrong instance")
-		}
-	})
-}
-
-func TestEarlierReleaseIsRefusedAsARelay(t *testing.T) {
-	simulated(t, func(t *testing.T) {
-		w := newWorld()
-		third := w.listen(t, "node3", echo, unicast.Config{})
-		url, cfg := w.url("node3", unicast.ServiceRep), spConfig(t, sp.Config{})
-		env := codec.Envelope{Kind: codec.KindPing, ID: codec.NewID(1, 2), From: "node1", To: "node3", Topic: "$splice",
-			Body: codec.SpliceFrame{Op: codec.SpliceCalls, Data: []byte("node2")}.Append(nil)}
-		request, _ := env.Append(nil)
-		wantRefusal := func(frame []byte) {
-			t.Helper()
-			r, err := codec.ParseReply(frame, codec.MaxBody)
-			if err != nil || r.ID != env.ID || r.Status != codec.StatusHandlerError || !strings.Contains(r.Text, "upgrade") {
-				t.Errorf("got reply %+v, %v; want a handler error that suggests an upgrade", r, err)
-			}
-		}
-
-		conn, err := sp.DialRequestConn(within(t), url, cfg)
-		if err != nil {
-			t.Fatal(err)
-		}
-		defer conn.Close()
-		frame, _ := conn.Request(within(t), request)
-		wantRefusal(frame)
-
-		tunnel, err := sp.DialTunnel(within(t), url, cfg)
-		if err != nil {
-			t.Fatal(err)
-		}
-		defer tunnel.Close()
-		tunnel.Write(append(binary.BigEndian.AppendUint16(nil, uint16(len(request))), request...))
-		frame, _ = io.ReadAll(tunnel)
-		wantRefusal(frame[2:])
-		if s := third.Stats().Relay; s.Refused != 2 {
-			t.Errorf("got relay stats %+v, want Refused 2", s)
 		}
 	})
 }

@@ -16,17 +16,10 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/unicast"
 )
-
-// learnProtocol makes m request the protocol level of node2, so that its pushes after the first use short frames.
-func learnProtocol(t *testing.T, m *unicast.Messenger) {
-	t.Helper()
-	if _, err := m.ReadsHeaders(within(t), "node2"); err != nil {
-		t.Fatal(err)
-	}
-}
 
 func push(t *testing.T, m *unicast.Messenger, topic string, bodies ...string) {
 	t.Helper()
@@ -37,34 +30,30 @@ func push(t *testing.T, m *unicast.Messenger, topic string, bodies ...string) {
 	}
 }
 
-func TestShortFramesAreNegotiated(t *testing.T) {
-	for short, cfg := range map[bool]unicast.Config{true: {}, false: unicast.Level1(unicast.Config{})} {
-		runSimulated(t, fmt.Sprint(short), func(t *testing.T) {
-			const n = 3000
-			w, came := newWorld(), make(chan unicast.Message, n)
-			there, m := w.listen(t, "node2", noted(came), cfg), w.listen(t, "node1", nil, unicast.Config{})
-			topic := func(i int) string { return fmt.Sprint(i / 10) } // more topics than indexes
-			for i := range n {
-				if push(t, m, topic(i), fmt.Sprintf("%04d", i)); i == 100 {
-					time.Sleep(time.Second)
-				}
+func TestPushesUseShortFrames(t *testing.T) {
+	simulated(t, func(t *testing.T) {
+		const n = 3000
+		w, came := newWorld(), make(chan unicast.Message, n)
+		there, m := w.listen(t, "node2", noted(came), unicast.Config{}), w.listen(t, "node1", nil, unicast.Config{})
+		topic := func(i int) string { return fmt.Sprint(i / 10) } // more topics than indexes
+		for i := range n {
+			push(t, m, topic(i), fmt.Sprintf("%04d", i))
+		}
+		time.Sleep(time.Second)
+		ids := make(map[codec.ID]bool)
+		for i := range n {
+			got := testwait.Receive(t, "a push", came)
+			if string(got.Body) != fmt.Sprintf("%04d", i) || got.Topic != topic(i) || got.From != "node1" || ids[got.ID] {
+				t.Fatalf("push %d: got %+v, want its body and topic, from node1, with a new ID", i, got)
 			}
-			time.Sleep(time.Second)
-			ids := make(map[codec.ID]bool)
-			for i := range n {
-				got := testwait.Receive(t, "a push", came)
-				if string(got.Body) != fmt.Sprintf("%04d", i) || got.Topic != topic(i) || got.From != "node1" || ids[got.ID] {
-					t.Fatalf("push %d: got %+v, want its body and topic, from node1, with a new ID", i, got)
-				}
-				ids[got.ID] = true
-				_ = append(got.Body, "must not reach the next body"...)
-			}
-			out, in := m.Stats().Push, there.Stats()
-			if out.OK != n || out.BytesSent != 4*n || in.Push.Handled != n || in.Push.BytesReceived != 4*n || (in.PullListener.BytesIn < 30*n) != short {
-				t.Errorf("sent %+v\nreceived %+v in %d bytes\nwant all pushes handled, with short frames %v", out, in.Push, in.PullListener.BytesIn, short)
-			}
-		})
-	}
+			ids[got.ID] = true
+			_ = append(got.Body, "must not reach the next body"...)
+		}
+		out, in := m.Stats().Push, there.Stats()
+		if out.OK != n || out.BytesSent != 4*n || in.Push.Handled != n || in.Push.BytesReceived != 4*n || in.PullListener.BytesIn >= 30*n {
+			t.Errorf("sent %+v\nreceived %+v in %d bytes\nwant all pushes handled, with short frames", out, in.Push, in.PullListener.BytesIn)
+		}
+	})
 }
 
 func TestFailedPushDoesNotAffectRestOfBatch(t *testing.T) {
@@ -86,7 +75,6 @@ func TestFailedPushDoesNotAffectRestOfBatch(t *testing.T) {
 			return nil, nil
 		})
 		there, m := w.listen(t, "node2", mux, unicast.Config{MaxMessage: 8}), w.listen(t, "node1", nil, unicast.Config{})
-		learnProtocol(t, m)
 		push(t, m, "t", "too large", "pause", "", "panic", "", "exit", "", "fail", "too large", "", "unroute", "")
 		time.Sleep(2 * time.Second)
 		s := there.Stats()
@@ -107,17 +95,16 @@ func TestShortFramesCountInFailingTopics(t *testing.T) {
 		})
 		w := newWorld()
 		there, m := w.listen(t, "node2", handler, unicast.Config{}), w.listen(t, "node1", nil, unicast.Config{})
-		learnProtocol(t, m)
 
 		push(t, m, "t", "fail", "fail", "fail")
 		time.Sleep(time.Second)
-		if got := there.Failing().Streaks(); len(got) != 1 || got[0].Failed != 3 {
+		if got := friend.Of(there).Failing().Streaks(); len(got) != 1 || got[0].Failed != 3 {
 			t.Errorf("after three failures: got %+v, want one streak of 3", got)
 		}
 
 		push(t, m, "t", "succeed")
 		time.Sleep(time.Second)
-		if got := there.Failing().Streaks(); len(got) != 0 {
+		if got := friend.Of(there).Failing().Streaks(); len(got) != 0 {
 			t.Errorf("after a success: got %+v, want no streak", got)
 		}
 	})
@@ -128,7 +115,6 @@ func TestPushToCachedTargetReportsSameErrors(t *testing.T) {
 		w := newWorld()
 		w.listen(t, "node2", echo, unicast.Config{})
 		m := w.listen(t, "node1", nil, unicast.Config{MaxMessage: 8})
-		learnProtocol(t, m)
 		push(t, m, "t", "", "")
 		over, cancel := context.WithCancel(t.Context())
 		cancel()
@@ -139,7 +125,6 @@ func TestPushToCachedTargetReportsSameErrors(t *testing.T) {
 		wantFailure(t, m.Push(t.Context(), "node2", "t", nil), unicast.NotDelivered, errLeft)
 
 		there := w.listen(t, "node2", echo, unicast.Config{})
-		learnProtocol(t, m)
 		push(t, m, "t", "", "", "")
 		if err := m.Shutdown(within(t)); err != nil {
 			t.Error(err)
@@ -157,7 +142,6 @@ func TestCarriedPushIsNotOvertaken(t *testing.T) {
 		dir := newProxiedDirectory(t, w.node("node1"))
 		dir.resume()
 		m := listen(t, dir, nil, unicast.Config{})
-		learnProtocol(t, m)
 		n, link := 0, dir.proxies[unicast.ServicePull]
 		for ; m.Stats().PushesQueued < 100; n++ {
 			push(t, m, fmt.Sprint(n%3), fmt.Sprintf("%4000d", n))

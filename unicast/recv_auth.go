@@ -10,6 +10,7 @@ import (
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/auth/access"
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/sp"
 )
@@ -22,7 +23,7 @@ func (m *Messenger) verify(env *codec.Envelope, in *sp.Inbound) (codec.Status, s
 		// Without certificates, names cannot be verified and there is no policy.
 		return codec.StatusOK, ""
 	}
-	p, err := id.Known(in.Peer)
+	p, err := friend.Of(id).Known(in.Peer)
 	if err == nil && p.Name != env.From {
 		err = fmt.Errorf("the message is from %s, but claims to be from %s", p.Name, env.From)
 		env.From = p.Name
@@ -38,7 +39,7 @@ func (m *Messenger) verify(env *codec.Envelope, in *sp.Inbound) (codec.Status, s
 		return codec.StatusOK, ""
 	}
 	m.counters.addArrival(env)
-	m.NoteForbidden(env.From, env.Kind.String(), env.Topic)
+	m.noteForbidden(env.From, env.Kind.String(), env.Topic)
 	m.quiet.Warn("message rejected by the policy", slog.String("peer", env.From),
 		slog.String("kind", env.Kind.String()), slog.String("topic", env.Topic))
 	return m.countResult(env, codec.StatusForbidden), ""
@@ -48,7 +49,7 @@ func (m *Messenger) isAuthentic(env *codec.Envelope, in *sp.Inbound) bool {
 	if m.cfg.identity == nil {
 		return true
 	}
-	p, err := m.cfg.identity.Known(in.Peer)
+	p, err := friend.Of(m.cfg.identity).Known(in.Peer)
 	return err == nil && p.Name == env.From
 }
 
@@ -58,7 +59,7 @@ func (m *Messenger) isProven(env *codec.Envelope, in *sp.Inbound) bool {
 	if id == nil {
 		return true
 	}
-	p, err := id.Known(in.Peer)
+	p, err := friend.Of(id).Known(in.Peer)
 	return err == nil && p.Name == env.From && id.Allows(p, env.Kind.String(), env.Topic)
 }
 
@@ -68,7 +69,7 @@ func (m *Messenger) allows(peer, kind, topic string) bool {
 	if m.cfg.identity == nil || peer == "" {
 		return true
 	}
-	p, err := m.cfg.identity.Known(peer)
+	p, err := friend.Of(m.cfg.identity).Known(peer)
 	return err == nil && m.cfg.identity.Allows(p, kind, topic)
 }
 
@@ -80,7 +81,7 @@ func (m *Messenger) policyChanged() <-chan struct{} {
 	return m.cfg.identity.Changed()
 }
 
-// withCaller adds the sender of a message to the context of a ReservedFunc. in is nil for this node's own message.
+// withCaller adds the sender of a message to the context of a reservedFunc. in is nil for this node's own message.
 func (m *Messenger) withCaller(ctx context.Context, in *sp.Inbound) context.Context {
 	if m.cfg.identity == nil {
 		return ctx
@@ -104,4 +105,35 @@ func isAuthFailure(err error, node string) bool {
 	}
 	peer, refused := errors.AsType[*identity.PeerError](err)
 	return !refused || peer.Name == node
+}
+
+// Allows reports whether this node's policy permits a sender to send the given kind of message, such as
+// "broadcast" or "outbox", on topic. ctx must be the context passed to the function of [Messenger.Reserve], which identifies the
+// sender. Without a policy, everything is allowed.
+//
+// Deprecated:
+// Internal to Parley. A [Handler] does not need to check, because it receives only messages that the policy
+// allows.
+func (m *Messenger) Allows(ctx context.Context, kind, topic string) bool {
+	if access.Answer(ctx, m.cfg.identity) {
+		return false
+	}
+	return access.Receiver{}.Allows(ctx, kind, topic) // a context without a caller belongs to a call from this node
+}
+
+// AllowsSome reports whether [Messenger.Allows] returns true for at least one topic.
+func (a messengerAPI) AllowsSome(ctx context.Context, kind string) bool {
+	return access.Receiver{}.AllowsSome(ctx, kind)
+}
+
+// OnForbidden sets a function that is called whenever the policy rejects a message. The function must not
+// block or retain its arguments.
+func (a messengerAPI) OnForbidden(f func(from, kind, topic string)) { a.m.onForbidden.Store(&f) }
+
+// noteForbidden reports a message that another package rejected because of the policy. It calls the function
+// that was set with OnForbidden, if any.
+func (m *Messenger) noteForbidden(from, kind, topic string) {
+	if f := m.onForbidden.Load(); f != nil {
+		(*f)(from, kind, topic)
+	}
 }

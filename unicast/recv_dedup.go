@@ -202,7 +202,7 @@ func (m *Messenger) listedInstance(node string) (instance uint64, failed bool) {
 var errKeyRunning = errors.New("another message with the same key is still being handled")
 
 // keyReusedPrefix starts the text of a reply that rejects a reused key, and is part of the wire format. The reply has
-// StatusMalformed, which every release reports as NotDelivered.
+// StatusMalformed, which the sender reports as NotDelivered.
 const keyReusedPrefix = wiretext.KeyReused + ": "
 
 func isKeyReused(reply *codec.Reply) bool {

@@ -11,6 +11,7 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/limit/timeout"
+	"github.com/parley-mesh/parley/internal/monitor/failing"
 	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/sp"
@@ -125,7 +126,7 @@ func (m *Messenger) answerFor(ctx context.Context, env *codec.Envelope, in *sp.I
 			m.noteIfShed(m.name, env.Topic, err)
 		}
 		if s == codec.StatusBusy && m.wasCancelledHere(ctx, env, err) {
-			s = codec.StatusClosing // senders of every release retry after this status
+			s = codec.StatusClosing // senders retry after this status
 		}
 		if s == codec.StatusNoHandler && env.Kind != codec.KindPush { // a push has no reply to carry the hint
 			text += m.topicHint(err, env.Kind.String(), in)
@@ -220,4 +221,23 @@ type replyStatus interface {
 func hasExpired(ctx context.Context) bool {
 	deadline, ok := ctx.Deadline()
 	return errors.Is(ctx.Err(), context.DeadlineExceeded) || ok && !time.Now().Before(deadline)
+}
+
+// OnNoListener sets a function that is called whenever a message from a node has no listener for its topic.
+// The function must not block or retain its arguments.
+func (a messengerAPI) OnNoListener(f func(from, topic string)) { a.m.onNoListener.Store(&f) }
+
+// Failing returns the table that tracks failing handlers. All components of the node record their handlers'
+// results in it.
+func (a messengerAPI) Failing() *failing.Table { return &a.m.failing }
+
+// NoteHandled records the result of a handler that another package called. Rejections (see [IsRejection]) are
+// not recorded.
+func (a messengerAPI) NoteHandled(topic string, err error) {
+	switch {
+	case err == nil:
+		a.m.failing.Handled(topic)
+	case !IsRejection(err):
+		a.m.noteResult(topic, codec.StatusHandlerError, err)
+	}
 }

@@ -26,7 +26,7 @@ func (conn *inboundConn) releasePermit() { conn.permits.Finish(0) }
 // awaitPermit waits for a permit after tryAcquirePermit has failed, and deducts the wait from the timeout of env.
 // Another goroutine takes over reading the connection, so that other classes of traffic are not blocked.
 func (m *Messenger) awaitPermit(ctx context.Context, conn *inboundConn, env *codec.Envelope, in *sp.Inbound) (release func(), err error) {
-	in.Detach()
+	inbound.Detach(in)
 	// Never shed a resent call: shedding reports NotDelivered, but the original may have been handled.
 	waiting := &callContext{roundTrip: conn.roundTrip(), neverShed: env.Extras.Resent || !isSheddable(env)}
 	waiting.Parent, waiting.Until = ctx, time.Now().Add(m.cfg.handlingTime(env.Timeout))

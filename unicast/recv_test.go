@@ -20,7 +20,6 @@ func TestCachedRoutesFollowMuxAndPolicy(t *testing.T) {
 		w, mux := newSecured(t), unicast.NewMux()
 		d := w.node(t, "node2")
 		there, m := listen(t, d, mux, unicast.Config{}), w.listen(t, "node1", nil, unicast.Config{})
-		learnProtocol(t, m)
 		expect := func(want error) {
 			t.Helper()
 			for range 3 {
@@ -156,7 +155,6 @@ func TestPolicyChangeAppliesWithinBatchOfPushes(t *testing.T) {
 			return nil, err
 		}), unicast.Config{})
 		m := w.listen(t, "node1", nil, unicast.Config{})
-		learnProtocol(t, m)
 		push(t, m, "t", "", "", "forbid", "", "", "")
 		time.Sleep(time.Second)
 		if s := there.Stats().Push; s.Handled != 3 || s.Forbidden != 3 {

@@ -46,9 +46,8 @@ func TestHeadersOnEveryKind(t *testing.T) {
 		w, came, cfg := newWorld(), make(chan unicast.Message, 5), unicast.Config{MaxMessage: 8 << 10}
 		m := w.listen(t, "node1", everyKind(came), cfg)
 		w.listen(t, "node2", everyKind(came), cfg)
-		w.listen(t, "old", everyKind(came), unicast.Level1(cfg))
-		ctx, h := traced(t)
-		for node, want := range map[string]codec.Headers{"node1": h, "node2": h, "old": {}} {
+		ctx, want := traced(t)
+		for _, node := range []string{"node1", "node2"} {
 			if err := sendEveryKind(ctx, m, node, make([]byte, cfg.MaxMessage)); err != nil {
 				t.Fatal(err)
 			}
@@ -57,9 +56,6 @@ func TestHeadersOnEveryKind(t *testing.T) {
 					t.Errorf("%s at %s: got headers %v, want %v", got.Topic, node, got.Headers, want)
 				}
 			}
-		}
-		if n := m.Stats().HeadersDropped; n != 5 {
-			t.Errorf("got HeadersDropped %d, want 5", n)
 		}
 	})
 }

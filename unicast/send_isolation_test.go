@@ -9,7 +9,9 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/net/flush"
+	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -18,13 +20,11 @@ func TestBlockedCallsLeaveCapacityForOtherTopics(t *testing.T) {
 		to                  string
 		calls, topics, size int
 		other               string
-		receiver            unicast.Config
 	}{
 		"many calls":            {to: "node2", calls: 400, topics: 1, other: "render.status"},
 		"large calls":           {to: "node2", calls: 40, topics: 1, size: 300 << 10, other: "health"},
 		"a topic for each call": {to: "node2", calls: 600, topics: 600, other: "health"},
 		"to itself":             {to: "node1", calls: 400, topics: 1, other: "health"},
-		"to release 0.3":        {to: "node2", calls: 400, topics: 1, other: "health", receiver: unicast.Level3(unicast.Config{})},
 	} {
 		t.Run(name, func(t *testing.T) {
 			simulated(t, func(t *testing.T) {
@@ -36,7 +36,7 @@ func TestBlockedCallsLeaveCapacityForOtherTopics(t *testing.T) {
 					return nil, nil
 				})
 				w, body := newWorld(), make([]byte, tt.size)
-				w.listen(t, "node2", h, tt.receiver)
+				w.listen(t, "node2", h, unicast.Config{})
 				m := w.listen(t, "node1", h, unicast.Config{})
 				send := func(topic string, timeout time.Duration) {
 					ctx, cancel := context.WithTimeout(t.Context(), timeout)
@@ -58,7 +58,7 @@ func TestBlockedCallsLeaveCapacityForOtherTopics(t *testing.T) {
 				others.Wait()
 				var b flush.Batch
 				result := make(completions, 1)
-				if m.Start(t.Context(), new(unicast.Call), codec.KindSend, tt.to, tt.other, body, time.Second, result, &b) {
+				if friend.Of(m).Start(t.Context(), new(wiring.Call), codec.KindSend, tt.to, tt.other, body, time.Second, wiring.CallOptions{}, result, &b) {
 					b.Flush()
 					if r := <-result; r.err != nil {
 						t.Errorf("Start: %v", r.err)

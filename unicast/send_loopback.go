@@ -21,10 +21,6 @@ type loopback struct {
 
 func (*loopback) FarRoundTrip() time.Duration { return 0 }
 
-func (*loopback) HasSpare() bool { return true }
-
-func (*loopback) HasExtra() bool { return true }
-
 func (o *loopback) exchange(c *callState, m *Messenger, env codec.Envelope) ([]byte, *Error) {
 	ctx := c.ctx
 	var slot slots.Slot

@@ -26,8 +26,7 @@ type callOptions struct {
 	node        *string // set by ReportNode; may be nil
 	owner       string
 	owned       bool
-	job         *Job
-	claim       *Claim
+	claim       *feedClaim
 	trace       Trace
 }
 

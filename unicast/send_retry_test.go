@@ -303,23 +303,23 @@ func TestPossiblyForgottenMessageIsNotHandledAgain(t *testing.T) {
 	})
 }
 
-// An older receiver that cannot parse a resent message may have handled the original.
-func TestResendToOlderReleaseHasUnknownOutcome(t *testing.T) {
+// A receiver that cannot parse a resent message may have handled the original.
+func TestUnparsedResendHasUnknownOutcome(t *testing.T) {
 	w := newWorld()
 	var p *proxy
-	old := w.fakeReplier(t, "old", func(env codec.Envelope) []byte {
+	replier := w.fakeReplier(t, "node2", func(env codec.Envelope) []byte {
 		if env.Extras != (codec.Extras{}) {
 			return encoded(&codec.Reply{Status: codec.StatusMalformed, Text: "version 2"})
 		}
 		p.kill()
 		return nil
 	})
-	defer old.Close()
-	p = newProxy(t, tcp(old.URL()))
-	w.change("old", func(at *nodeState) { at.services[unicast.ServiceRep] = "tcp://" + p.addr })
+	defer replier.Close()
+	p = newProxy(t, tcp(replier.URL()))
+	w.change("node2", func(at *nodeState) { at.services[unicast.ServiceRep] = "tcp://" + p.addr })
 	m := w.listen(t, "node1", nil, unicast.Config{})
-	wantFailure(t, m.Send(within(t), "old", "", nil), unicast.Unknown, unicast.ErrNotUnderstood)
-	wantFailure(t, m.Send(within(t), "old", "", nil, unicast.Key("k")), unicast.NotDelivered, unicast.ErrNotUnderstood)
+	wantFailure(t, m.Send(within(t), "node2", "", nil), unicast.Unknown, unicast.ErrNotUnderstood)
+	wantFailure(t, m.Send(within(t), "node2", "", nil, unicast.Key("k")), unicast.NotDelivered, unicast.ErrNotUnderstood)
 }
 
 // Cancellation reaches local and remote handlers, even after the message's original connection has broken.

@@ -32,7 +32,7 @@ import (
 //     home or relay must first be acknowledged by their receiver.
 //
 // As long as any handler is running, this node can still make calls and open streams, so that handlers can
-// finish. Such a stream receives at most 64 KiB per round trip, and requires a peer newer than version 0.1.
+// finish. Such a stream receives at most 64 KiB per round trip.
 // When no handler is running, calls fail with [ErrClosed], as does a push to this node itself at the end of
 // step 5.
 //
@@ -82,7 +82,7 @@ func (m *Messenger) shutdown(ctx context.Context, plan wiring.ShutdownPlan) erro
 	waiting, _ := m.accepted.queued() // left.handlers includes these queued messages
 	m.pool.RetireAll(peer.Calls)      // a peer that is also shutting down waits for these connections to close
 	if rep := m.listeners[ServiceRep]; rep != nil {
-		rep.LetGo(ctx)
+		friend.Of(rep).LetGo(ctx)
 	}
 	left.replies = m.shutdownRepliers(ctx) - max(left.handlers-waiting, 0)
 	pulling.Wait()
@@ -258,7 +258,7 @@ func (m *Messenger) startClose() {
 // lingering tracks the work that a Messenger still serves during its shutdown: calls for the Lingerer (the outbox's
 // receiving side), and calls for the node's other components while they drain.
 type lingering struct {
-	lingerer   atomic.Pointer[Lingerer]
+	lingerer   atomic.Pointer[wiring.Lingerer]
 	otherParts atomic.Pointer[wiring.ShutdownPlan] // set while the other components are draining
 	calls      wait.Gate                           // calls to the topics that are still served
 }
@@ -361,3 +361,24 @@ type ShutdownError struct {
 
 func (e *ShutdownError) Error() string { return "unicast: shutdown: " + e.Err.Error() }
 func (e *ShutdownError) Unwrap() error { return e.Err }
+
+// Hold registers an operation that consists of several calls, so that a graceful shutdown does not interrupt
+// it. Until release is called, Shutdown waits and the Messenger keeps accepting calls. ok is false if the
+// Messenger no longer accepts new work.
+func (a messengerAPI) Hold() (release func(), ok bool) {
+	m := a.m
+	if m.calls.IsClosed() && !m.handlerRuns() || !m.holds.Enter() {
+		return nil, false
+	}
+	return func() { m.holds.Leave() }, true
+}
+
+// Linger registers l, which Shutdown drains before it withdraws the Messenger's endpoints. Passing nil removes
+// the registration.
+func (a messengerAPI) Linger(l wiring.Lingerer) {
+	if l == nil {
+		a.m.lingering.lingerer.Store(nil)
+	} else {
+		a.m.lingering.lingerer.Store(&l)
+	}
+}

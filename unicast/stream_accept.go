@@ -10,6 +10,7 @@ import (
 	"slices"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/net/fairlimit"
 	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/sp"
@@ -116,7 +117,7 @@ func acknowledge(ack *codec.StreamAck) (codec.Status, string, []byte) {
 func (x *streams) noteRejection(node, topic string, status codec.Status) {
 	x.count(func(n *StreamStats) { n.Refused++ })
 	if status == codec.StatusForbidden {
-		x.m.NoteForbidden(node, "stream", topic)
+		x.m.noteForbidden(node, "stream", topic)
 		x.m.quiet.Warn("stream rejected by the policy", slog.String("peer", node), slog.String("topic", topic))
 	}
 }
@@ -208,7 +209,7 @@ func (s *Stream) checkCaller(caller string) {
 	if id == nil || s.opener || caller == "" {
 		return
 	}
-	p, err := id.Known(caller)
+	p, err := friend.Of(id).Known(caller)
 	if err == nil && !id.Allows(p, "stream", s.topic) {
 		err = ErrForbidden
 	}

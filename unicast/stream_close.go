@@ -138,7 +138,7 @@ func (x *streams) drain(ctx context.Context, late bool) (aborted int) {
 // did.
 func (s *Stream) endIfIdle() bool {
 	m := s.set.m
-	quietFor := idleAfter + 4*m.RoundTrip(s.node)
+	quietFor := idleAfter + 4*m.pool.RoundTrip(s.node)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 

@@ -105,14 +105,6 @@ func TestHandlersOpenStreamsDuringShutdown(t *testing.T) {
 			t.Error(err)
 		}
 	})
-	runSimulated(t, "a peer of the first release", func(t *testing.T) {
-		duringShutdown(t, echoBytes, func(w *world, m *unicast.Messenger) {
-			w.listen(t, "old", streaming("s", echoBytes), unicast.Level1(unicast.Config{}))
-			if _, err := m.Stream(t.Context(), "old", "s"); !errors.Is(err, unicast.ErrClosed) {
-				t.Error(err)
-			}
-		})
-	})
 	runSimulated(t, "left open", func(t *testing.T) {
 		err := duringShutdown(t, echoBytes, func(w *world, m *unicast.Messenger) {
 			openStream(t, m, "node3", "s").Send(t.Context(), []byte("its echo is never read"))

@@ -12,6 +12,7 @@ import (
 
 	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/parleytest"
 	"github.com/parley-mesh/parley/unicast"
@@ -180,7 +181,7 @@ func TestStreamWindowsFollowTheLink(t *testing.T) {
 
 		// An idle stream releases the memory, and its next burst stays within the smaller window.
 		time.Sleep(15 * time.Second)
-		if a, b := windowBytes(p.a), windowBytes(p.b); a != first || b != first || p.a.Mail.Budget().Used()+p.b.Mail.Budget().Used() != 0 {
+		if a, b := windowBytes(p.a), windowBytes(p.b); a != first || b != first || friend.Of(p.a.Mail).Budget().Used()+friend.Of(p.b.Mail).Budget().Used() != 0 {
 			t.Errorf("got windows of %d and %d bytes, want the initial %d and no budget in use", a, b, first)
 		}
 		if _, err := s.Writer(t.Context()).Write(make([]byte, 3<<20)); err != nil {
@@ -245,28 +246,6 @@ func TestStreamWindowsKeepTheirLimits(t *testing.T) {
 			})
 		})
 	}
-}
-
-// An older release rejects a frame that requests a larger window.
-func TestStreamToEarlierRelease(t *testing.T) {
-	withStreamPair(t, highLatencyLink, unicast.Config{}, func(t *testing.T, p *streamPair) {
-		p.Stop("b")
-		p.cfg = unicast.Level2(p.cfg)
-		p.b = p.start("b")
-		s, stop := p.flood()
-		first := windowBytes(p.b)
-		time.Sleep(6 * time.Second)
-		stop()
-		if now := windowBytes(p.b); now != first {
-			t.Errorf("got windows of %d bytes, want the initial %d", now, first)
-		}
-		if err := s.CloseWrite(t.Context()); err != nil {
-			t.Error(err)
-		}
-		if resent := p.a.Mail.Stats().Streams.FramesResent; resent > 0 || p.received.Load() < 3<<20 {
-			t.Errorf("got %d bytes and %d resent frames, want at least 3 MiB and 0", p.received.Load(), resent)
-		}
-	})
 }
 
 func TestSmallMessagesOvertakeBulkStream(t *testing.T) {

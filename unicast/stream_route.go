@@ -8,13 +8,13 @@ import (
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/protocol"
+	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/unicast/internal/flow"
 )
 
 // A carrier delivers frames to the peer in order, and returns their acknowledgments in the same order. The usual
-// carrier is a [Pipeline], which documents the methods. The others carry one frame at a time.
+// carrier is a Pipeline, which documents the methods. The others carry one frame at a time.
 type carrier interface {
-	Protocol() int
 	Window() int
 	BatchSize() int
 	InFlight() int
@@ -45,11 +45,11 @@ type route struct {
 
 	dialing  chan dialResult // nil if no dial is in progress
 	stopDial context.CancelFunc
-	dialed   *Pipeline // an open Pipeline that is waiting to replace the pollCarrier
+	dialed   wiring.Pipeline // an open Pipeline that is waiting to replace the pollCarrier
 }
 
 type dialResult struct {
-	pipeline *Pipeline
+	pipeline wiring.Pipeline
 	err      error
 }
 
@@ -183,7 +183,7 @@ func (r *route) close() {
 }
 
 func (s *Stream) dial(ctx context.Context) dialResult {
-	p, err := s.set.m.Pipeline(ctx, s.node, protocol.TopicStream)
+	p, err := s.set.m.openPipeline(ctx, s.node, protocol.TopicStream)
 	if err != nil {
 		return dialResult{err: err}
 	}
@@ -198,7 +198,6 @@ type oneAtATime struct {
 	answered chan struct{} // nil if no frame is in flight
 }
 
-func (*oneAtATime) Protocol() int            { return 2 } // below protocol.LevelLinks, because larger windows would not help
 func (*oneAtATime) Window() int              { return 0 }
 func (*oneAtATime) BatchSize() int           { return flow.MaxFrame }
 func (c *oneAtATime) HasRoom() bool          { return c.answered == nil }

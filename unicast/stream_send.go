@@ -7,7 +7,6 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
-	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/unicast/internal/flow"
 )
 
@@ -141,10 +140,6 @@ func (p *sendLoop) next(c carrier) []byte {
 func (p *sendLoop) addFrameLocked(c carrier) bool {
 	s := p.s
 	s.out.Batch = c.BatchSize()
-	s.out.MaxInFlight = flow.MaxInFlightBefore3
-	if c.Protocol() >= protocol.LevelLinks {
-		s.out.MaxInFlight = flow.MaxInFlight
-	}
 	var frame sentFrame
 	switch {
 	case !s.congested && s.out.Due():
@@ -158,7 +153,7 @@ func (p *sendLoop) addFrameLocked(c carrier) bool {
 		// exception is a carrier that can hold only one frame.
 		s.update = flow.NewEmptyChunk()
 		frame.chunk = s.update
-		frame.window, frame.chunk.Offset = s.releaseWindowsLocked(c)
+		frame.window, frame.chunk.Offset = s.releaseWindowsLocked()
 	default:
 		return false
 	}

@@ -82,7 +82,7 @@ func (s *Stream) isTransferringLocked(within time.Duration) bool {
 	if !s.awaitsAck || s.carrierFailed || s.poll.inUse() {
 		return false
 	}
-	return time.Since(s.set.m.LastProgressOf(s.node, protocol.TopicStream)) < within
+	return time.Since(s.set.m.lastProgressOf(s.node, protocol.TopicStream)) < within
 }
 
 func (s *Stream) peerRestarted() bool {

@@ -6,7 +6,6 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/limit/budget"
-	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/unicast/internal/flow"
 )
 
@@ -74,8 +73,8 @@ func (x *streams) firstWindowLocked() (window int, fits bool) {
 func (s *Stream) setFirstWindows(window int) {
 	m := s.set.m
 	// The peer limits its frames to a quarter of the initial credit, and a frame must not exceed MaxMessage.
-	s.windows = streamWindows{first: window, firstIn: min(window, 4*m.cfg.MaxMessage), extra: m.Budget().Account(0)}
-	s.out = flow.Out{Window: window, Frame: 1, MaxInFlight: flow.MaxInFlightBefore3}
+	s.windows = streamWindows{first: window, firstIn: min(window, 4*m.cfg.MaxMessage), extra: m.budget.Account(0)}
+	s.out = flow.Out{Window: window, Frame: 1, MaxInFlight: flow.MaxInFlight}
 	s.in = flow.In{Window: s.windows.firstIn, MaxMessage: m.cfg.MaxMessage, MaxEarly: flow.MaxInFlight}
 	s.in.TakeWindowUpdate() // the open frame or its acknowledgment carries the initial credit
 }
@@ -103,9 +102,8 @@ func (s *Stream) fitWindowsLocked(c carrier) uint8 {
 		s.out.Window = grown
 		s.progress.Notify()
 	}
-	if c.Protocol() < protocol.LevelLinks || peerWindow >= 1<<exponent {
-		// The peer's release cannot grow its window, or the window is already large enough.
-		return 0
+	if peerWindow >= 1<<exponent {
+		return 0 // the peer's window is already large enough
 	}
 	return uint8(exponent)
 }
@@ -117,17 +115,13 @@ func (s *Stream) shouldShrinkLocked() bool {
 
 // releaseWindowsLocked is called before a frame without data is sent, and shrinks the sending direction to its
 // initial windows if the flow has slowed. It returns the Window and Offset for that frame. The caller holds mu.
-func (s *Stream) releaseWindowsLocked(c carrier) (window uint8, offset uint64) {
+func (s *Stream) releaseWindowsLocked() (window uint8, offset uint64) {
 	if !s.shouldShrinkLocked() {
 		return 0, 0
 	}
 	s.windows.asked = false
 	s.out.Window = s.windows.first
 	s.returnMemoryLocked()
-	if c.Protocol() < protocol.LevelLinks {
-		// The peer was never asked to grow.
-		return 0, 0
-	}
 	return 1, s.out.GiveUpCredit(s.windows.peerFirst)
 }
 
@@ -158,7 +152,7 @@ func (s *Stream) growLocked(window, want int) int {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	_, spare := x.windowMemoryLocked()
-	node := x.m.Budget()
+	node := x.m.budget
 	for more := want - window; more >= minStreamWindow; more /= 2 {
 		// Total growth may use at most half of the spare memory, so that new streams get full windows. Check the node's
 		// budget explicitly, because Take would allow an account's first request even over budget, and growth is

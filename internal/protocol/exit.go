@@ -6,8 +6,6 @@ import "encoding/binary"
 // command's exit code and standard output:
 //
 //	version (1 byte) | exit code (4 bytes, big-endian, not 0) | output
-//
-// The reply format has always allowed a body with any status. Earlier releases ignore it, and never send one.
 const (
 	exitVersion = 1
 	exitHeader  = 5

@@ -30,7 +30,7 @@ func HasJobOptions(number uint64) bool {
 	return number >= FirstJobNumber
 }
 
-// IsSharedPut reports whether a request on [TopicSharedOutbox] stores a job. Every release writes the operation as the
+// IsSharedPut reports whether a request on [TopicSharedOutbox] stores a job. The operation is always the
 // first field of the JSON head, which follows a version byte and a 4-byte length.
 func IsSharedPut(frame []byte) bool {
 	const offset, head = 1 + 4, `{"op":"put"`

@@ -7,7 +7,7 @@ import (
 )
 
 // BindKey binds an idempotency key to one kind and topic, for a caller that may use only some topics. With a plain
-// key, such a caller could block a message on another topic, or fetch that message's reply from an older receiver.
+// key, such a caller could block a message on another topic.
 //
 // A caller's rights may change between two attempts, so receivers and outboxes treat the bound and the plain key as the
 // same. The bound form is part of the wire format and of stored files.

@@ -18,7 +18,7 @@ func NodeOf(directory any) Node {
 
 // RouterOf returns the Router of a directory, or nil if services are reached only at their own ports.
 func RouterOf(directory any) underlay.Router {
-	if d, ok := directory.(Routed); ok {
+	if d, ok := Extension[Routed](directory); ok {
 		return d.Router()
 	}
 	return nil
@@ -54,14 +54,23 @@ func ResultRecorderOf(mailbox any) ResultRecorder {
 
 // GenerationOf returns the counter of a Versioned directory, or nil if its lookups must not be cached.
 func GenerationOf(directory any) *atomic.Uint64 {
-	if d, ok := directory.(Versioned); ok {
-		return d.Generation(d)
+	if d, ok := Extension[Versioned](directory); ok {
+		return d.Generation(directory)
 	}
 	return nil
 }
 
-func resolve[I any](v any, fallback I) I {
+// Extension returns the implementation of the optional interface I that v has, in its own methods or in its internal
+// API.
+func Extension[I any](v any) (I, bool) {
 	if implementation, ok := v.(I); ok {
+		return implementation, true
+	}
+	return friend.As[I](v)
+}
+
+func resolve[I any](v any, fallback I) I {
+	if implementation, ok := Extension[I](v); ok {
 		return implementation
 	}
 	return fallback

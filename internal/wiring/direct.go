@@ -58,8 +58,8 @@ type DirectPeers struct {
 	// leaf or an observer, or has stopped.
 	ByInstance map[uint64]DirectPeer
 
-	// NeedsGossip means that new broadcasts must be gossiped: the cluster is large, a member runs an earlier release,
-	// or this node is a leaf, an observer or alone.
+	// NeedsGossip means that new broadcasts must be gossiped: the cluster is large, or this node is a leaf, an
+	// observer or alone.
 	NeedsGossip bool
 }
 
@@ -69,6 +69,3 @@ type DirectPeer struct {
 	IsAlive    bool
 	HasMailbox bool
 }
-
-// ReservedLimiter is a sender or mailbox that limits the size of messages on reserved topics.
-type ReservedLimiter interface{ MaxReserved() int }

@@ -102,10 +102,10 @@ type TopicView struct {
 	HasHomes bool // if false, every result of Find is complete and empty
 	IsLeaf   bool
 	IsCutOff bool // this leaf currently has no home, so it does not learn of new subscribers
-	IsFlat   bool // no directory is available, as for a leaf with only older homes; use the member list
+	IsFlat   bool // no directory is available, so use the member list
 
-	HasOldMembers bool // a live member cannot use the directory
-	HasOldNodes   bool // a live member, leaf or observer cannot use the directory; a leaf learns this with each Find
+	HasOpaqueMembers bool // a live member cannot use the directory
+	HasOpaqueNodes   bool // a live member, leaf or observer cannot use the directory; a leaf learns this with each Find
 
 	// Changes to these fields are not announced.
 	RoundTrip    time.Duration // round-trip time to the farthest home

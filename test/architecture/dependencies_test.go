@@ -64,7 +64,8 @@ func TestNoParameterTravelsInAContext(t *testing.T) {
 		exceptions: map[string]string{
 			"codec.headersKey":    "public API: headers follow a request through the user's code",
 			"parley.storedKey":    "public API: a handler reads its transaction and attempt from its context",
-			"unicast.jobKey":      "public API: a handler reads its group from its context",
+			"unicast.jobKey":      "passes through the user's middleware to Slots.Acquire",
+			"wiring.JobOriginKey": "passes through outbox.Mailbox, whose signatures are released",
 			"overload.ContextKey": "passes through the user's middleware to Slots.Acquire",
 			"pubsub.deliveryKey":  "passes through the user's middleware",
 			"access.callerKey":    "passes through the user's decorators, which must not disable the policy",
@@ -124,7 +125,7 @@ func TestOptionalInterfacesAreResolvedInDeps(t *testing.T) {
 		advice: "make the interface a declared dependency, or resolve it once in deps.go",
 		exceptions: map[string]string{
 			"unicast.Limiter":             perHandler,
-			"unicast.Starter":             perHandler,
+			"wiring.Starter":              perHandler,
 			"unicast.StreamHandler":       perHandler,
 			"unicast.TopicChecker":        perHandler,
 			"unicast.wrapper":             perHandler,
@@ -202,7 +203,7 @@ func findInterfaceAssertions(sources []source) (found []finding) {
 	return found
 }
 
-// assertedTypes returns the types named in a type assertion, type switch or friend.As call.
+// assertedTypes returns the types named in a type assertion, type switch, friend.As or wiring.Extension call.
 func assertedTypes(node ast.Node) (asserted []ast.Expr) {
 	switch n := node.(type) {
 	case *ast.TypeAssertExpr:
@@ -214,17 +215,16 @@ func assertedTypes(node ast.Node) (asserted []ast.Expr) {
 			asserted = append(asserted, clause.(*ast.CaseClause).List...)
 		}
 	case *ast.IndexExpr:
-		if name := types.ExprString(n.X); strings.HasPrefix(name, "friend.As") || name == "resolve" {
+		if name := types.ExprString(n.X); strings.HasPrefix(name, "friend.As") || name == "resolve" || strings.HasSuffix(name, "Extension") {
 			asserted = append(asserted, n.Index)
 		}
 	}
 	return asserted
 }
 
-// Earlier releases exported some names only for sibling packages and marked them as deprecated. They must stay, but
-// no more may be added.
+// The interfaces of the public packages require a few names that users should not call. No more may be added.
 func TestNoNewNameIsExportedForSiblings(t *testing.T) {
-	const released = 113
+	const required = 14
 	count := 0
 	for _, s := range product(t) {
 		text, err := os.ReadFile(filepath.Join("../..", s.path))
@@ -233,7 +233,7 @@ func TestNoNewNameIsExportedForSiblings(t *testing.T) {
 		}
 		count += strings.Count(string(text), "// Internal to Parley.")
 	}
-	if count != released {
-		t.Errorf("%d names are marked as internal to Parley, want %d; declare a new one in friend.go instead", count, released)
+	if count != required {
+		t.Errorf("%d names are marked as internal to Parley, want %d; declare a new one in friend.go instead", count, required)
 	}
 }

@@ -25,7 +25,7 @@ const internalMark = "\n\nDeprecated:\nInternal to Parley."
 
 var packagesWithInternalNames = []string{".", "broadcast", "cluster", "identity", "netconn", "outbox", "pubsub", "sp", "status", "unicast"}
 
-// internalNames returns the names that have internalMark, such as sp.Overlay and sp.Inbound.Next. A field is listed as
+// internalNames returns the names that have internalMark, such as unicast.Messenger.Reserve. A field is listed as
 // package.Field, without its type.
 func internalNames(t *testing.T) map[string]bool {
 	internal := make(map[string]bool)
@@ -62,7 +62,7 @@ func internalNames(t *testing.T) map[string]bool {
 			})
 		}
 	}
-	if !internal["unicast.Messenger.Reserve"] || !internal["sp.Overlay"] {
+	if !internal["unicast.Messenger.Reserve"] || !internal["cluster.Node.Gossip"] {
 		t.Fatalf("some known internal names were not detected; got %v", internal)
 	}
 	return internal

@@ -22,7 +22,9 @@ import (
 	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/identity"
-	"github.com/parley-mesh/parley/internal/testutil/testwait"
+	"github.com/parley-mesh/parley/internal/friend"
+	"github.com/parley-mesh/parley/internal/testutil/feedtest"
+	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/outbox"
 	"github.com/parley-mesh/parley/parleytest"
 	"github.com/parley-mesh/parley/test/tools/harness"
@@ -276,19 +278,9 @@ func TestStoredReceiptsPreventDuplicates(t *testing.T) {
 func sendJob(t *testing.T, from *parley.Node, group string, job codec.OutboxJob) {
 	body, err := job.Append(nil)
 	check(t, err)
-	failures := make(chan *unicast.Error, 1)
-	feed := from.Mail.Feed(unicast.FeedConfig{
-		Group: group, Topic: job.Item.Topic, Reserved: "$outbox.job", Stored: true,
-		Pull: func(claim *unicast.Claim) {
-			_, failure := claim.Send(t.Context(), job.Item.Topic, body, 0)
-			failures <- failure
-		},
-	})
-	defer feed.Close()
-	feed.Offer(1, len(body))
-	if failure := testwait.Receive(t, "the reply to the job", failures); failure != nil {
-		t.Fatal(failure)
-	}
+	feed := wiring.FeedConfig{Group: group, Topic: job.Item.Topic, Reserved: "$outbox.job", Stored: true}
+	_, _, err = feedtest.Send(t.Context(), friend.Of(from.Mail), feed, body)
+	check(t, err)
 }
 
 func newItem() *codec.OutboxItem {

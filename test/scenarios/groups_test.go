@@ -18,7 +18,10 @@ import (
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/friend"
+	"github.com/parley-mesh/parley/internal/testutil/feedtest"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
+	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/parleytest"
 	"github.com/parley-mesh/parley/unicast"
 )
@@ -413,29 +416,31 @@ func TestGroupThroughARelay(t *testing.T) {
 	})
 }
 
-func TestGroupDispatch(t *testing.T) {
+func TestGroupFeed(t *testing.T) {
 	withWorkers(t, oneSlot(0, 0), func(t *testing.T, p *workerPool) {
 		for _, w := range p.workers {
 			must(t, w.Mail.Reserve("$test", func(ctx context.Context, _ string, body []byte) ([]byte, error) {
-				release, err := w.Mail.Slots("", "job").Acquire(ctx) // the job already holds this slot
+				release, err := friend.Of(w.Mail).Slots("", "job").Acquire(ctx) // the job already holds this slot
 				if err == nil {
 					release()
 				}
-				return append(body, unicast.GroupOf(ctx)...), err
+				return append(body, wiring.OriginOf(ctx).Group...), err
 			}))
 		}
-		errDisk := errors.New("disk full")
-		for want, j := range map[string]unicast.Job{
+		for want, cfg := range map[string]wiring.FeedConfig{
 			"w2@workers": {Group: "@workers", Avoid: []string{"w1"}},
 			"w1@label":   {Group: "@label", Members: []string{"w1"}, Avoid: []string{"w1"}},
 		} {
-			j.Topic, j.Reserved = "job", "$test"
-			j.Prepare = func(string) ([]byte, error) { return nil, errDisk }
-			_, _, err := p.front.Mail.Dispatch(t.Context(), j)
-			wantUndelivered(t, err, errDisk, "")
-			// The failed job's slot must be released immediately, not by its lease expiring.
-			j.Prepare = func(member string) ([]byte, error) { return []byte(member), nil }
-			reply, member, err := p.front.Mail.Dispatch(p.within(100*time.Millisecond), j)
+			cfg.Topic, cfg.Reserved, cfg.Stored = "job", "$test", true
+			mail, pulled := friend.Of(p.front.Mail), make(chan struct{})
+			cfg.Pull = func(wiring.Claim) { close(pulled) }
+			unused := mail.Feed(cfg)
+			unused.Offer(1, 0)
+			<-pulled
+			unused.Close()
+
+			// The unused claim's slot must be released immediately, not by its lease expiring.
+			reply, member, err := feedtest.Send(p.within(100*time.Millisecond), mail, cfg, []byte(want[:2]))
 			if string(reply) != want || member != want[:2] {
 				t.Errorf("%q from %q, %v; want %q", reply, member, err, want)
 			}

@@ -13,8 +13,10 @@ import (
 
 	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/net/flush"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
+	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/parleytest"
 	"github.com/parley-mesh/parley/unicast"
 )
@@ -114,7 +116,7 @@ func startTo(to string) callFunc {
 	return func(ctx context.Context, mail *unicast.Messenger, i int) error {
 		deadline, _ := ctx.Deadline()
 		done := make(errorSink, 1)
-		if !mail.Start(context.Background(), new(unicast.Call), codec.KindSend, to, "get", nil, time.Until(deadline), done, nil) {
+		if !friend.Of(mail).Start(context.Background(), new(wiring.Call), codec.KindSend, to, "get", nil, time.Until(deadline), wiring.CallOptions{}, done, nil) {
 			return sendTo(to)(ctx, mail, i)
 		}
 		return <-done

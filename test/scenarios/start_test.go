@@ -10,7 +10,9 @@ import (
 	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/net/flush"
+	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/parleytest"
 	"github.com/parley-mesh/parley/unicast"
 )
@@ -22,7 +24,7 @@ func (*countingStarter) Handle(_ context.Context, m unicast.Message) ([]byte, er
 	return m.Body, nil
 }
 
-func (s *countingStarter) Start(p *unicast.Pending, m *unicast.Message, b *flush.Batch) bool {
+func (s *countingStarter) Start(p wiring.Pending, m *unicast.Message, b *flush.Batch) bool {
 	s.started.Add(1)
 	p.Finish(m.Body, nil, b)
 	return true
@@ -59,7 +61,7 @@ func TestStartBetweenNodes(t *testing.T) {
 				must(t, front.Mail.Send(t.Context(), "w1", "t", nil))
 				for _, to := range []string{"w1", "@workers"} {
 					result, before := make(completion, 1), h.started.Load()
-					begins := front.Mail.Start(t.Context(), new(unicast.Call), codec.KindSend, to, "t", nil, time.Minute, result, nil)
+					begins := friend.Of(front.Mail).Start(t.Context(), new(wiring.Call), codec.KindSend, to, "t", nil, time.Minute, wiring.CallOptions{}, result, nil)
 					if begins {
 						must(t, <-result)
 					}

@@ -30,7 +30,7 @@ func TestMessagesOfReplacedInstanceAreRejected(t *testing.T) {
 
 		for i, instance := range []uint64{dead, a.Cluster.Instance(), dead, a.Cluster.Instance()} {
 			number, body := uint64(i+1), fmt.Append(nil, i+1)
-			call := codec.TopicCall{Op: codec.TopicBatch, From: instance, To: b.Cluster.Instance(), Number: number}
+			call := codec.TopicCall{Op: codec.TopicChainedBatch, From: instance, To: b.Cluster.Instance(), Number: number}
 			head := codec.TopicHead{Topic: "news"}
 			must(t, a.Mail.SendReserved(t.Context(), "b", "$topics", codec.AppendTopicBody(head.Append(call.Append(nil), 1), body)))
 			env := codec.Envelope{Kind: codec.KindBroadcast, ID: codec.NewID(instance, number), From: "a", Topic: "t", Body: body}

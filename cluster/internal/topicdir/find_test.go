@@ -202,7 +202,7 @@ func TestHomeWaitsForMembersThatCanDeclare(t *testing.T) {
 		if !s.isDone() || s.result.IsCutOff || !slices.Equal(sorted(s.result.Missing), lacking) {
 			t.Fatalf("got %+v, want an answer with Missing %v", *s, lacking)
 		}
-		if view := asker.currentView(); view.HasOldMembers != hasOpaque || view.HasOldNodes != hasOpaque {
+		if view := asker.currentView(); view.HasOpaqueMembers != hasOpaque || view.HasOpaqueNodes != hasOpaque {
 			t.Fatalf("the leaf's view is %+v, want opaque members: %v", view, hasOpaque)
 		}
 	})

@@ -135,12 +135,12 @@ func TestOpaqueLeafIsKnownEverywhere(t *testing.T) {
 			if _, isKnown := asker.knownSubscribers()[instanceOf(opaque)]; !isKnown || far.Covers(instanceOf(opaque)) {
 				t.Errorf("the publisher knows %v, want the opaque leaf, which must not be covered", asker.subscribers)
 			}
-			if view := asker.currentView(); view.HasOldNodes {
+			if view := asker.currentView(); view.HasOpaqueNodes {
 				t.Errorf("the view before a search is %+v, want no opaque nodes yet", view)
 			}
 			s := asker.find(wiring.TopicQuery{Undeclared: true, Timeout: searchTimeout})
 			net.drain()
-			if view := asker.currentView(); !s.isComplete() || !view.HasOldNodes || view.HasOldMembers || !slices.Equal(namesOf(s.result.Publishers), []string{"opaque"}) {
+			if view := asker.currentView(); !s.isComplete() || !view.HasOpaqueNodes || view.HasOpaqueMembers || !slices.Equal(namesOf(s.result.Publishers), []string{"opaque"}) {
 				t.Errorf("got the view %+v and the result %+v, want the opaque leaf in both", view, s.result)
 			}
 		})
@@ -158,8 +158,8 @@ func TestLeavesLearnOfOpaqueMembersWithoutASearch(t *testing.T) {
 		for _, r := range []*roster.Record{opaque, opaque.With(roster.Failed), opaque, opaque.With(roster.Left)} {
 			h.store(r)
 			net.drain()
-			if got := l.currentView().HasOldMembers; got != r.Alive() {
-				t.Errorf("opaque member is %s: got HasOldMembers %v, want %v", r.Status, got, r.Alive())
+			if got := l.currentView().HasOpaqueMembers; got != r.Alive() {
+				t.Errorf("opaque member is %s: got HasOpaqueMembers %v, want %v", r.Status, got, r.Alive())
 			}
 		}
 	})

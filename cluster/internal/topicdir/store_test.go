@@ -93,7 +93,7 @@ func TestMemberKeepsTheLatestDeclarationOfEachListedLeaf(t *testing.T) {
 				t.Fatalf("Covers: got %v, want %v", got, want)
 			}
 			hasOpaque := peers[0].isOpaque && peers[0].record.Alive() || peers[1].isOpaque && peers[1].record.Alive()
-			if view := n.currentView(); view.HasOldNodes != hasOpaque || view.HasOldMembers {
+			if view := n.currentView(); view.HasOpaqueNodes != hasOpaque || view.HasOpaqueMembers {
 				t.Fatalf("got the view %+v, want opaque nodes: %v", view, hasOpaque)
 			}
 		}

@@ -6,7 +6,7 @@ import "github.com/parley-mesh/parley/internal/protocol"
 // connection announce their [Level]. A signed record does not show it.
 
 // IsTooOld reports whether a member with the given maximum delegate version is older than commit 7218594.
-func IsTooOld(delegateMax byte) bool { return delegateMax < protocol.GossipDirectBroadcasts }
+func IsTooOld(delegateMax byte) bool { return delegateMax < protocol.GossipVersion }
 
 // TextTooOld follows the node's name in a [TooOldError].
 const TextTooOld = "runs Parley 0.5 or older; upgrade it through commit 7218594, or by stopping the whole cluster"

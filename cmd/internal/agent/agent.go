@@ -178,7 +178,7 @@ func (a *Agent) SharedOutbox() string {
 	return a.cfg.Cluster.Cluster + "/" + a.cfg.OutboxAt
 }
 
-func (a *Agent) LinkIsFull(node string) bool { return a.Mail.LinkIsFull(node) }
+func (a *Agent) LinkIsFull(node string) bool { return friend.Of(a.Mail).LinkIsFull(node) }
 
 func (a *Agent) Listen(ctx context.Context, opts api.ListenOptions) iter.Seq2[api.ListenerEvent, error] {
 	return a.hub.Listen(ctx, a.Cluster.Name(), opts)

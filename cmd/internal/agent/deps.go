@@ -3,6 +3,7 @@ package agent
 import (
 	"github.com/parley-mesh/parley/cmd/internal/agent/server"
 	"github.com/parley-mesh/parley/cmd/internal/agent/session"
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/net/underlay"
 )
 
@@ -19,7 +20,7 @@ func newBackend(a *Agent) backend {
 	return backend{
 		Agent:       a,
 		Substituter: a.Router().(underlay.Substituter), // package cluster asserts this at compile time
-		memory:      session.NewMemory(a.Mail.Budget()),
+		memory:      session.NewMemory(friend.Of(a.Mail).Budget()),
 	}
 }
 

@@ -16,6 +16,7 @@ import (
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/net/underlay"
 	"github.com/parley-mesh/parley/internal/text/display"
 )
@@ -70,7 +71,7 @@ func (a *Agent) share(endpoint string) (stop func()) {
 	return a.Cluster.SharePort(uint16(port))
 }
 
-func (a *Agent) Router() underlay.Router { return a.Cluster.Router() }
+func (a *Agent) Router() underlay.Router { return friend.Of(a.Cluster).Router() }
 
 func (a *Agent) lease(o api.Offer) (*lease, error) {
 	a.leases.mu.Lock()

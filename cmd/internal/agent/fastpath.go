@@ -11,10 +11,9 @@ import (
 	"github.com/parley-mesh/parley/internal/net/flush"
 	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/pubsub"
-	"github.com/parley-mesh/parley/unicast"
 )
 
-func (a *Agent) StartCall(ctx context.Context, c *unicast.Call, d *api.Delivery, timeout time.Duration, then unicast.Completion, b *flush.Batch) bool {
+func (a *Agent) StartCall(ctx context.Context, c *wiring.Call, d *api.Delivery, timeout time.Duration, then wiring.Completion, b *flush.Batch) bool {
 	if !a.hasJoined() || d.Owner != "" {
 		return false
 	}

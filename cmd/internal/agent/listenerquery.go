@@ -13,6 +13,7 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/agent/hub"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/unicast"
 )
@@ -137,7 +138,7 @@ func (n *Node) queryListener(ctx context.Context, kind string, to api.SendOption
 	if !to.Wait && state.instance == peer.Instance && time.Now().Before(state.until) {
 		return state.missing
 	}
-	full := max(queryTimeout, queryRoundTrips*n.Mail.RoundTrip(to.Node))
+	full := max(queryTimeout, queryRoundTrips*friend.Of(n.Mail).RoundTrip(to.Node))
 	timeout := full
 	if end, ok := ctx.Deadline(); ok {
 		timeout = min(timeout, time.Until(end)/2)

@@ -17,6 +17,7 @@ import (
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/cmd/internal/agent/hub"
 	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/testutil/fuzzing"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/unicast"
@@ -126,7 +127,7 @@ func TestPingWaitsWhileTheNodeStops(t *testing.T) {
 		t.Fatal(err)
 	}
 	l := lingerer{make(chan struct{}), make(chan struct{})}
-	service.Mail.Linger(l)
+	friend.Of(service.Mail).Linger(l)
 	var stopping sync.WaitGroup
 	defer stopping.Wait()
 	defer close(l.release)

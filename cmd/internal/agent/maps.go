@@ -8,6 +8,7 @@ import (
 
 	"github.com/parley-mesh/parley/cmd/internal/agent/mapset"
 	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/status"
 )
 
@@ -43,7 +44,7 @@ func mapsExcept(all, except []mapset.Spec) (names []string) {
 // FetchMap returns a replica of a map once it has synchronized. The replica receives updates until the node closes.
 // It is read-only, because members accept no state from a temporary node.
 func (c *Temporary) FetchMap(ctx context.Context, spec mapset.Spec) (*mapset.Map, error) {
-	set := mapset.New(c.Cluster, c.Mail.Budget(), slog.New(slog.DiscardHandler))
+	set := mapset.New(c.Cluster, friend.Of(c.Mail).Budget(), slog.New(slog.DiscardHandler))
 	if err := set.Add([]mapset.Spec{spec}); err != nil {
 		return nil, err
 	}

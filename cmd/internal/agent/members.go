@@ -9,6 +9,7 @@ import (
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/net/underlay"
 	"github.com/parley-mesh/parley/internal/text/display"
 	"github.com/parley-mesh/parley/unicast"
@@ -31,7 +32,7 @@ func (n *Node) knownMembers() []api.Member {
 	for i, m := range all {
 		members[i] = n.member(m)
 		members[i].Away = away[m.Name] && m.Status == cluster.Failed
-		members[i].Route = display.RouteTo(n.Cluster.Router(), m.Name)
+		members[i].Route = display.RouteTo(friend.Of(n.Cluster).Router(), m.Name)
 		if members[i].Self && n.tracker().IsCutOff() {
 			// Show this node as a leaf without homes, from which clients infer that the list is partial.
 			members[i].Leaf, members[i].Homes = true, nil
@@ -48,7 +49,9 @@ func (n *Node) event(e cluster.Event) api.Event {
 	return out
 }
 
-func (n *Node) awayLeaves() map[string]bool { return underlay.InspectorOf(n.Cluster.Router()).Away() }
+func (n *Node) awayLeaves() map[string]bool {
+	return underlay.InspectorOf(friend.Of(n.Cluster).Router()).Away()
+}
 
 // fetchServices refreshes the services of a node, a group or, if target is empty, all members. It uses at most half
 // of the time left in ctx. A member that does not respond keeps its last known services.

@@ -31,7 +31,7 @@ func electionTimeout(profile cluster.Profile) time.Duration {
 // those of any other agent.
 func (a *Agent) startReplica(servers []string) (err error) {
 	host := &sharedoutbox.ReplicatedHost{
-		Transport: a.Mail,
+		Transport: sharedoutbox.TransportOf(a.Mail),
 		Policy:    serverPolicy{access.Receiver{Identity: a.Cluster.Identity()}, servers},
 	}
 	a.replica, err = replica.Start(replica.Config{

@@ -128,10 +128,10 @@ func (a *Agent) openNode() (err error) {
 	if err != nil {
 		return err
 	}
-	if err := a.hub.Bind(a.Cluster, a.parts.Topics, a.Mail.Budget()); err != nil {
+	if err := a.hub.Bind(a.Cluster, a.parts.Topics, friend.Of(a.Mail).Budget()); err != nil {
 		return errors.Join(err, a.Node.Close())
 	}
-	a.maps = mapset.New(a.Cluster, a.Mail.Budget(), a.log)
+	a.maps = mapset.New(a.Cluster, friend.Of(a.Mail).Budget(), a.log)
 	a.feedReports()
 	err = errors.Join(
 		a.Mail.Reserve(queryTopic, a.answerQuery),

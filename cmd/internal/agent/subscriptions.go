@@ -7,6 +7,7 @@ import (
 
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/pubsub"
 )
 
@@ -25,7 +26,7 @@ func (n *Node) subscriptionsAt(ctx context.Context, topic string, nodes ...strin
 	asking, cancel := await.Share(ctx, 0.5)
 	defer cancel()
 	var silent []api.Subscription
-	for _, e := range n.parts.Topics.Census(asking, topic, nodes...) {
+	for _, e := range friend.Of(n.parts.Topics).Census(asking, topic, nodes...) {
 		s := api.Subscription{Pattern: e.Pattern, Node: e.Node, Group: strings.TrimPrefix(e.Group, "@")}
 		if e.Denied {
 			s.Policy = api.PolicyDenied

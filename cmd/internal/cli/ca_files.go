@@ -56,7 +56,7 @@ func writeIdentityFile(path string, mode fs.FileMode, b []byte) error {
 	if len(b) > maxIdentityFile {
 		return fmt.Errorf("%s would exceed 1 MiB, which nodes reject; delete the entries for expired certificates", path)
 	}
-	return identity.Replace(path, mode, b)
+	return fsutil.WriteFile(path, mode, b)
 }
 
 // revokedLines yields the lines of a "revoked" file. A bare CR also ends a line.

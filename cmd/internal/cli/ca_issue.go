@@ -293,5 +293,5 @@ func (r *issuing) writeClusterFiles(dir string) error {
 			return err
 		}
 	}
-	return identity.Replace(filepath.Join(dir, charter.FileSigned), 0o600, r.charter.MissingFrom(nil).Encode())
+	return fsutil.WriteFile(filepath.Join(dir, charter.FileSigned), 0o600, r.charter.MissingFrom(nil).Encode())
 }

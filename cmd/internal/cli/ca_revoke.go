@@ -183,7 +183,7 @@ func (o *caRevokeOptions) signForCopying(c *command.Invocation) {
 	signed, err := o.sign(signer, nil, nil)
 	if err == nil {
 		o.reportLifted(c, signer, o.lastSigned(), signed)
-		err = identity.Replace(o.file(identity.FilePublished), 0o644, signed)
+		err = fsutil.WriteFile(o.file(identity.FilePublished), 0o644, signed)
 	}
 	if err != nil {
 		c.Notice("warning: %s", display.Line(err.Error()))
@@ -232,7 +232,7 @@ func (o *caRevokeOptions) publish(ctx context.Context, c *command.Invocation) er
 			return err
 		}
 		published = true
-		if err := identity.Replace(o.file(identity.FilePublished), 0o644, signed); err != nil {
+		if err := fsutil.WriteFile(o.file(identity.FilePublished), 0o644, signed); err != nil {
 			c.Notice("warning: the next run will not be able to detect deleted lines: %v", err)
 		}
 		return o.report(c, report, signer.Revoked(signed))

@@ -18,6 +18,7 @@ import (
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/auth/charter"
 	"github.com/parley-mesh/parley/internal/auth/fileerr"
+	"github.com/parley-mesh/parley/internal/auth/secretfile"
 	"github.com/parley-mesh/parley/internal/auth/trust"
 	"github.com/parley-mesh/parley/internal/control/api"
 )
@@ -181,7 +182,7 @@ func gossipKey(c *command.Invocation, o command.GossipOptions) ([]byte, error) {
 	case o.KeyFrom == command.FromFlag:
 		c.Notice("other users can see --key in the process list; prefer --key-file or PARLEY_KEY")
 	case o.KeyFrom == command.FromFile && !c.ConfigIsPipe(): // a pipe leaves no key on disk
-		if _, err := identity.ReadSecret(c.ConfigPath); err != nil {
+		if _, err := secretfile.Read(c.ConfigPath); err != nil {
 			return nil, usage("the configuration file contains a gossip key: %v", err)
 		}
 	}
@@ -189,7 +190,7 @@ func gossipKey(c *command.Invocation, o command.GossipOptions) ([]byte, error) {
 }
 
 func readKeyFile(path string) ([]byte, error) {
-	b, err := identity.ReadSecret(path)
+	b, err := secretfile.Read(path)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, usage(`cannot read the gossip key: %v; create one with "parley keygen --out %s"`, err, path)
 	}

@@ -156,7 +156,7 @@ func (x *Examiner) collect(ctx context.Context, q Query) *evidence {
 	e.selfIsLeaf, e.groups = x.node.Cluster.Reach().Leaf, x.node.Cluster.Groups()
 	e.failed = findLostNodes(members)
 	e.selfIsCutOff = wiring.LeafTrackerOf(x.node.Cluster).IsCutOff()
-	router := x.node.Cluster.Router()
+	router := friend.Of(x.node.Cluster).Router()
 	e.whyHomeless = underlay.InspectorOf(router).HomeError()
 	if id := x.node.Cluster.Identity(); id != nil {
 		e.invited = invitationsOf(friend.Of(id).Charter.State(), e.now)

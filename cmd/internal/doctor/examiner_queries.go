@@ -10,6 +10,7 @@ import (
 
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/net/middlebox"
 	"github.com/parley-mesh/parley/internal/net/underlay"
 	"github.com/parley-mesh/parley/status"
@@ -220,7 +221,7 @@ func (x *Examiner) stalls(leaf string) bool {
 	if m, _ := x.node.Cluster.Member(leaf); m.Status != cluster.Alive || leaf == x.node.Name() {
 		return false
 	}
-	check := underlay.InspectorOf(x.node.Cluster.Router()).CheckRoute(x.ctx, leaf, callBackTime)
+	check := underlay.InspectorOf(friend.Of(x.node.Cluster).Router()).CheckRoute(x.ctx, leaf, callBackTime)
 	return errors.As(check.ProofErr, new(*middlebox.StallError))
 }
 

@@ -13,6 +13,7 @@ import (
 	"strings"
 
 	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/friend"
 )
 
 // Caller is the sender of a message to a reserved topic of a node that has an identity.
@@ -92,12 +93,12 @@ func (r Receiver) decide(ctx context.Context, allows func(*identity.Identity, *i
 		return true
 	}
 	if c.isDelegated {
-		peer, err := identity.ParsePeer(c.Peer)
+		peer, err := friend.Of(c.Receiver).ParsePeer(c.Peer)
 		if err != nil { // the message was stored before the cluster was secured
 			peer = new(identity.Peer)
 		}
 		return allows(c.Receiver, peer)
 	}
-	peer, err := c.Receiver.Known(c.Peer)
+	peer, err := friend.Of(c.Receiver).Known(c.Peer)
 	return err == nil && allows(c.Receiver, peer)
 }

@@ -236,7 +236,7 @@ func TestIssuerCannotActAsTheCA(t *testing.T) {
 	check(os.WriteFile(filepath.Join(dir, identity.FileAuthority), encodeCertificate(der), 0o600))
 	check(os.WriteFile(filepath.Join(dir, identity.FileAuthorityKey), encodeKey(own.PrivateKey.(crypto.Signer)), 0o600))
 	thief := must(identity.OpenAuthority(dir, "shop"))
-	if _, err := all[1].id.AcceptPublished(must(thief.SignRevoked([]byte("node:other")))); !errors.Is(err, identity.ErrNotSigned) {
+	if _, err := friend.Of(all[1].id).AcceptPublished(must(thief.SignRevoked([]byte("node:other")))); !errors.Is(err, identity.ErrNotSigned) {
 		t.Errorf("its revocation list: got %v, want ErrNotSigned", err)
 	}
 	if err := all[1].id.Remember(must(thief.Issue(t.TempDir(), "admin", identity.Leaf{})).Raw); !errors.Is(err, identity.ErrStranger) {

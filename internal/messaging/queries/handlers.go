@@ -16,9 +16,6 @@ const (
 	minPollTimeout = 5 * time.Second // keeps a short request timeout from failing a slow poll
 )
 
-// ErrOldReceiver means that a node does not support protocol.TopicQuery.
-var ErrOldReceiver = errors.New("it runs an older version of Parley, which stops a command when the caller's timeout expires")
-
 var errNoRecord = errors.New("it has no record of the handler, perhaps because it has restarted or lost its listener")
 
 // NewID returns an ID for a query, and h with that ID added as protocol.HeaderQuery. If h is full, it is returned

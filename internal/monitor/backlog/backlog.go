@@ -83,7 +83,6 @@ const (
 	Offline       = "offline"
 	NoLeader      = "no leader"
 	NotQueried    = "not queried"
-	OlderVersion  = "older version"
 	Unreadable    = "unreadable outbox"
 	TooManyGroups = "too many groups"
 )

@@ -8,11 +8,11 @@ import (
 	"github.com/parley-mesh/parley/codec"
 )
 
-// sharedMarker is not a version of any format in package codec, so older workers reject the request.
+// sharedMarker is not a version of any format in package codec, so a request with it cannot be mistaken for one.
 const sharedMarker = 0xd1
 
 // SharedHeader precedes every request from the host of a shared outbox to a worker: a job, a result query or a
-// cancellation. It requires protocol.LevelSharedOutbox.
+// cancellation.
 //
 //	marker:1 sender-length:2 sender origin-length:2 origin
 type SharedHeader struct {

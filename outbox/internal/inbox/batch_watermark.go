@@ -74,7 +74,7 @@ func (m *watermark) encode(key string) []byte {
 		b = store.Append64(b, r.From, r.To)
 	}
 	b = store.Append64(b, uint64(m.used.UnixNano()))
-	if m.trimmed { // an older release reads this form as a watermark without a time
+	if m.trimmed {
 		b = append(b, 1)
 	}
 	return store.AddChecksum("mark "+key, b)

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/internal/auth/access"
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/monitor/failing"
 	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/unicast"
@@ -23,12 +24,12 @@ type deps struct {
 
 func resolveDeps(m access.Mailbox, n Named) deps {
 	var d deps
-	d.sizeLimit, _ = m.(wiring.SizeLimited)
+	d.sizeLimit, _ = wiring.Extension[wiring.SizeLimited](m)
 	d.authorizer, _ = m.(wiring.Authorizer)
-	d.senderAuthorizer, _ = m.(senderAuthorizer)
-	d.recorder, _ = m.(failureRecorder)
-	d.lingering, _ = m.(lingeringMailbox)
-	d.groups, _ = m.(groupMailbox)
+	d.senderAuthorizer, _ = wiring.Extension[senderAuthorizer](m)
+	d.recorder, _ = wiring.Extension[failureRecorder](m)
+	d.lingering, _ = wiring.Extension[lingeringMailbox](m)
+	d.groups, _ = wiring.Extension[groupMailbox](m)
 	d.node, _ = n.(wiring.Instanced)
 	return d
 }
@@ -43,7 +44,7 @@ type failureRecorder interface {
 }
 
 type lingeringMailbox interface {
-	Linger(unicast.Lingerer)
+	Linger(wiring.Lingerer)
 	RoundTrip(node string) time.Duration
 }
 
@@ -53,8 +54,8 @@ type groupMailbox interface {
 }
 
 var (
-	_ senderAuthorizer = (*unicast.Messenger)(nil)
-	_ failureRecorder  = (*unicast.Messenger)(nil)
-	_ lingeringMailbox = (*unicast.Messenger)(nil)
-	_ groupMailbox     = (*unicast.Messenger)(nil)
+	_ senderAuthorizer = friend.Of(new(unicast.Messenger))
+	_ failureRecorder  = friend.Of(new(unicast.Messenger))
+	_ lingeringMailbox = friend.Of(new(unicast.Messenger))
+	_ groupMailbox     = friend.Of(new(unicast.Messenger))
 )

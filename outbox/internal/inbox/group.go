@@ -125,7 +125,7 @@ func (m *groupMember) acceptJob(ctx context.Context, peer string, body []byte) (
 	}
 	from := src.sender
 	j, err := codec.ParseOutboxJob(body)
-	if err == nil && (j.Item == nil || unicast.GroupOf(ctx) == "") {
+	if err == nil && (j.Item == nil || wiring.OriginOf(ctx).Group == "") {
 		err = errors.New("a job needs a message and a group")
 	}
 	if err != nil {
@@ -272,7 +272,7 @@ func (m *groupMember) handle(call context.Context, src source, j *codec.OutboxJo
 		return codec.OutboxResult{State: codec.AttemptNotBegun, Text: err.Error()}, false
 	}
 	msg := newMessage(delivery.OriginName(src.origin), j.ID, j.Seq, it)
-	msg.Group, msg.JobNumber = unicast.GroupOf(call), j.Seq
+	msg.Group, msg.JobNumber = wiring.OriginOf(call).Group, j.Seq
 	var handlerErr error
 	var out *codec.OutboxOutput // not stored in r, because r may be kept for a long time
 	handle := func(tx *Tx) error { return m.runJob(r, tx, msg, j) }

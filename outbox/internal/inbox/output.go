@@ -62,7 +62,7 @@ func (b *Inbox) outputFor(seq uint64, wanted uint32, result []byte) *codec.Outbo
 	case wanted == 0:
 		return nil
 	case result == nil:
-		why := "its handler at " + b.name + " returned no result: the reply was too large or malformed (see that node's log), the listener only prints messages, or the node runs an older release"
+		why := "its handler at " + b.name + " returned no result: the reply was too large or malformed (see that node's log), or the listener only prints messages"
 		return &codec.OutboxOutput{Seq: seq, Missing: true, Body: []byte(why)}
 	}
 	return limitOutput(&codec.OutboxOutput{Seq: seq, Body: result}, min(int64(wanted), b.maxAnswer()-delivery.AnswerOverhead))

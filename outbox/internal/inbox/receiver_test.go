@@ -16,14 +16,15 @@ import (
 	"testing/synctest"
 	"time"
 
-	"go.etcd.io/bbolt"
-
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/monitor/failing"
 	"github.com/parley-mesh/parley/internal/protocol"
+	"github.com/parley-mesh/parley/internal/testutil/feedtest"
 	"github.com/parley-mesh/parley/internal/testutil/simnet"
+	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/unicast"
+	"go.etcd.io/bbolt"
 )
 
 // fullNode is a node and a mailbox with every optional interface that an Inbox uses.
@@ -36,7 +37,7 @@ type fullNode struct {
 	denied     []string // "KIND TOPIC", or "*" for everything
 
 	routes   map[string]func(context.Context, string, []byte) ([]byte, error)
-	lingerer unicast.Lingerer
+	lingerer wiring.Lingerer
 	limiter  unicast.Limiter
 	streaks  failing.Table
 	log      textLog
@@ -54,7 +55,7 @@ func (n *fullNode) Name() string                             { return n.name }
 func (n *fullNode) Instance() uint64                         { return n.instance }
 func (n *fullNode) MaxReserved() int                         { return n.maxMessage }
 func (n *fullNode) RoundTrip(string) time.Duration           { return n.roundTrip }
-func (n *fullNode) Linger(l unicast.Lingerer)                { n.lingerer = l }
+func (n *fullNode) Linger(l wiring.Lingerer)                 { n.lingerer = l }
 func (n *fullNode) Slots(_, _ string) *unicast.Slots         { return n.slots }
 func (n *fullNode) ReserveSlots(_ string, l unicast.Limiter) { n.limiter = l }
 func (n *fullNode) Failing() *failing.Table                  { return &n.streaks }
@@ -337,7 +338,8 @@ func groupContext(t *testing.T) (job context.Context) {
 		return nil, nil
 	})
 	if err == nil {
-		_, _, err = m.Dispatch(t.Context(), unicast.Job{Group: "@workers", Topic: "topic", Reserved: protocol.TopicOutboxJob, Members: []string{"node1"}})
+		feed := wiring.FeedConfig{Group: "@workers", Topic: "topic", Reserved: protocol.TopicOutboxJob, Members: []string{"node1"}}
+		_, _, err = feedtest.Send(t.Context(), friend.Of(m), feed, nil)
 	}
 	if err != nil {
 		t.Fatal(err)

@@ -82,7 +82,7 @@ func (b *Inbox) beginRun(parent context.Context, r *run) error {
 	if r.job != nil && b.cfg.Concurrent {
 		setting, limit = "InboxConfig.GroupTimeout", b.cfg.GroupTimeout
 	}
-	r.roundTrip = unicast.RoundTripOf(parent)
+	r.roundTrip = wiring.OriginOf(parent).RoundTrip
 	x := &b.runs
 	x.mu.Lock()
 	defer x.mu.Unlock()

@@ -65,7 +65,7 @@ func (b *Inbox) checkJobPolicy(ctx context.Context, src source, it *codec.Outbox
 	case !src.isShared():
 		return &refusal{codec.StatusForbidden, err}
 	case err != nil:
-		// With this status, servers of every version let the job wait without using an attempt.
+		// With this status, the server lets the job wait without using an attempt.
 		return &refusal{codec.StatusNoHandler, fmt.Errorf("%w; %s%s", err, src.peer, wiretext.ServerForbidden)}
 	case src.origin == "":
 		return &refusal{codec.StatusForbidden, errors.New("the job has no origin")}

@@ -23,10 +23,6 @@ var (
 	Pull       = Protocol{Self: 0x51, Peer: 0x50, SelfName: "pull", PeerName: "push"}
 )
 
-// Tunnel is a Parley extension, not an SP protocol. After its header, a connection between two nodes carries raw
-// bytes.
-var Tunnel = Protocol{Self: 0xfff0, Peer: 0xfff0, SelfName: "tunnel", PeerName: "tunnel"}
-
 // A Protocol identifies the two sides of an SP pattern. It is convertible to and from mangos.ProtocolInfo.
 type Protocol struct {
 	Self, Peer         uint16
@@ -53,25 +49,17 @@ func WriteHeader(c io.Writer, info Protocol) error {
 
 // ReadHeader reads and checks the peer's handshake header, and nothing beyond it.
 func ReadHeader(c io.Reader, info Protocol) error {
-	_, err := ReadHeaderOrTunnel(c, info, false)
-	return err
-}
-
-func ReadHeaderOrTunnel(c io.Reader, info Protocol, allowed bool) (tunnel bool, err error) {
 	var b [HeaderSize]byte
 	if n, err := io.ReadFull(c, b[:]); err != nil {
 		if IsTLS(b[:n]) { // a TLS alert is shorter than a header
-			return false, errSpeaksTLS
+			return errSpeaksTLS
 		}
-		return false, HandshakeError(err)
-	}
-	if allowed && b == Header(Tunnel.Peer) {
-		return true, nil
+		return HandshakeError(err)
 	}
 	if b == Header(protocolRefusal) {
-		return false, readRefusal(c)
+		return readRefusal(c)
 	}
-	return false, checkHeader(b, info)
+	return checkHeader(b, info)
 }
 
 var errSpeaksTLS = fmt.Errorf("%w: the peer speaks TLS (use tls+tcp)", ErrHandshake)

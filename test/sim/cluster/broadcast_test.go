@@ -13,6 +13,7 @@ import (
 	"github.com/parley-mesh/parley/broadcast"
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
@@ -140,7 +141,7 @@ func TestReliableBroadcastReportsCrashedMember(t *testing.T) {
 		if !errors.Is(err, broadcast.ErrAlone) || !errors.Is(receipt.Unreached["node2"], cluster.ErrLeft) || !errors.Is(receipt.Complete(), cluster.ErrFailed) {
 			t.Errorf("got receipt %+v, %v; want ErrAlone, with node2 left and node3 failed", receipt, err)
 		}
-		if expected := nodes[0].Cluster.Expected("", 0); len(expected) != 1 || expected["node3"] == nil {
+		if expected := friend.Of(nodes[0].Cluster).Expected("", 0); len(expected) != 1 || expected["node3"] == nil {
 			t.Errorf("Expected() = %v, want only the failed node3", expected)
 		}
 	})

@@ -14,6 +14,7 @@ import (
 
 	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/testutil/simnet"
 	"github.com/parley-mesh/parley/pubsub"
 	"github.com/parley-mesh/parley/unicast"
@@ -366,7 +367,7 @@ func TestCensusOfLeafCoversTheFleet(t *testing.T) {
 		devices := w.subscribers(4)
 		for _, n := range []*node{devices[0], w.start("cli", false, command)} {
 			var patterns []string
-			for _, e := range n.Topics.Census(t.Context(), "") {
+			for _, e := range friend.Of(n.Topics).Census(t.Context(), "") {
 				must(t, e.Err)
 				patterns = append(patterns, e.Pattern)
 			}

@@ -9,12 +9,13 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/internal/friend"
 )
 
 func tagged(m *machine) { m.cfg.Tags = map[string]string{"role": "web"} }
 
 // expects reports whether a broadcast to the tag would name the node as unreachable.
-func (m *machine) expects(name string) bool { return m.Expected("role=web", 0)[name] != nil }
+func (m *machine) expects(name string) bool { return friend.Of(m).Expected("role=web", 0)[name] != nil }
 
 func TestRestartedNodeLearnsFailedMembersFromPeers(t *testing.T) {
 	for setup, options := range map[string][]option{"open": {tagged}, "secured": {tagged, withFiles}} {

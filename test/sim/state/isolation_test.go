@@ -11,6 +11,7 @@ import (
 
 	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/parleytest"
 	"github.com/parley-mesh/parley/status"
 )
@@ -96,7 +97,7 @@ func TestQueuesAreWithinTheBudgetAndSlowPeersCatchUp(t *testing.T) {
 			must(t, shared.Send([]byte(last)))
 			time.Sleep(10 * time.Millisecond)
 			for name, n := range nodes {
-				most[name] = max(most[name], n.Mail.Budget().Used())
+				most[name] = max(most[name], friend.Of(n.Mail).Budget().Used())
 			}
 		}
 		states["stuck"].Unlock()
@@ -114,7 +115,7 @@ func TestQueuesAreWithinTheBudgetAndSlowPeersCatchUp(t *testing.T) {
 		}
 		time.Sleep(time.Minute)
 		for name, n := range nodes {
-			if used := n.Mail.Budget().Used(); used != 0 {
+			if used := friend.Of(n.Mail).Budget().Used(); used != 0 {
 				t.Errorf("%s still uses %d bytes", name, used)
 			}
 		}

@@ -22,6 +22,7 @@ import (
 	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/internal/auth/access"
 	"github.com/parley-mesh/parley/internal/auth/gate"
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/outbox"
 	"github.com/parley-mesh/parley/parleytest"
 	"github.com/parley-mesh/parley/sp"
@@ -147,7 +148,7 @@ func (l *session) sendOnAllPaths(ctx context.Context, word string) {
 // wake makes the laptop miss a revocation list, and pauses its gate as a suspend would. The only node with the list is
 // behind a high-latency link.
 func (w *world) wake(laptop *recorder, server *parley.Node, list string) {
-	_, err := server.Cluster.Identity().AcceptPublished(w.sign(list))
+	_, err := friend.Of(server.Cluster.Identity()).AcceptPublished(w.sign(list))
 	must(w.t, err)
 	must(w.t, server.Cluster.ReloadIdentity())
 	w.SetLink(laptop.Name(), server.Name(), parleytest.Link{RoundTrip: 300 * time.Millisecond})

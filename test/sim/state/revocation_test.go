@@ -17,6 +17,7 @@ import (
 	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/parleytest"
 )
 
@@ -207,7 +208,7 @@ func TestObserverLearnsTheListOrFails(t *testing.T) {
 		if _, err := admin.Cluster.PublishedRevocations(w.timeout(time.Second)); !errors.Is(err, context.DeadlineExceeded) {
 			t.Errorf("with a short timeout: got %v, want DeadlineExceeded", err)
 		}
-		if got, err := admin.Cluster.PublishedRevocations(t.Context()); err != nil || !identity.HasPublished(got, signed) {
+		if got, err := admin.Cluster.PublishedRevocations(t.Context()); err != nil || !friend.Of(new(identity.Identity)).HasPublished(got, signed) {
 			t.Errorf("with enough time: got %d bytes and %v, want the list", len(got), err)
 		}
 	})
@@ -224,7 +225,7 @@ func TestRolledBackListIsStoredAgain(t *testing.T) {
 		must(t, err)
 		isStored := func() bool {
 			stored, _ := os.ReadFile(path)
-			return identity.HasPublished(stored, latest)
+			return friend.Of(new(identity.Identity)).HasPublished(stored, latest)
 		}
 
 		must(t, os.WriteFile(path, old, 0o644))
@@ -262,7 +263,7 @@ func TestPublishReportsUnresponsiveMember(t *testing.T) {
 		stopRelaying(w.bare("c"))
 		w.CutLink("a", "b")
 		for _, limit := range []time.Duration{time.Second, time.Minute} {
-			results, err := a.Cluster.PublishRevocations(w.timeout(limit), w.sign("node:thief", a.Cluster.Identity().Published()))
+			results, err := a.Cluster.PublishRevocations(w.timeout(limit), w.sign("node:thief", friend.Of(a.Cluster.Identity()).Published()))
 			must(t, err)
 			if results["b"] == nil || !strings.Contains(results["b"].Error(), "no response") {
 				t.Errorf("with a timeout of %v: got %v, want no response from b", limit, results)

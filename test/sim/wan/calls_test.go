@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley"
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/parleytest"
 	"github.com/parley-mesh/parley/unicast"
 )
@@ -358,7 +359,7 @@ func TestStuckPeersShareTheNodesMemory(t *testing.T) {
 		w.node("e", acknowledge)
 		must(t, a.Mail.Send(t.Context(), "e", "", make([]byte, largest)))
 		w.Kill("a")
-		if used := a.Mail.Budget().Used(); used != 0 {
+		if used := friend.Of(a.Mail).Budget().Used(); used != 0 {
 			t.Errorf("%d bytes are still in use, want 0", used)
 		}
 	})

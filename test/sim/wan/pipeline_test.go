@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley"
+	"github.com/parley-mesh/parley/internal/friend"
+	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/parleytest"
 	"github.com/parley-mesh/parley/unicast"
 )
@@ -17,17 +19,17 @@ import (
 const pipedTopic = "$test"
 
 // pipelineTo returns a pipeline from a to b. On b, handle serves its requests.
-func pipelineTo(t *testing.T, a, b *parley.Node, handle unicast.ReservedFunc) *unicast.Pipeline {
+func pipelineTo(t *testing.T, a, b *parley.Node, handle func(context.Context, string, []byte) ([]byte, error)) wiring.Pipeline {
 	t.Helper()
 	must(t, b.Mail.Reserve(pipedTopic, handle))
-	p, err := a.Mail.Pipeline(t.Context(), b.Name(), pipedTopic)
+	p, err := friend.Of(a.Mail).Pipeline(t.Context(), b.Name(), pipedTopic)
 	must(t, err)
 	t.Cleanup(p.Close)
 	return p
 }
 
 // pump sends numbered batches until size bytes have been answered, and checks the order of the replies.
-func pump(t *testing.T, p *unicast.Pipeline, size int) {
+func pump(t *testing.T, p wiring.Pipeline, size int) {
 	t.Helper()
 	var sent, answered uint64
 	for size > 0 || p.InFlight() > 0 {
@@ -149,7 +151,7 @@ func TestClosingPipelineCancelsItsHandlers(t *testing.T) {
 
 func TestSendAloneFailsWithContextOrPeer(t *testing.T) {
 	// stuck returns a pipeline whose handler blocks unless the body is empty.
-	stuck := func(t *testing.T, w *world) (p *unicast.Pipeline, running *atomic.Int32) {
+	stuck := func(t *testing.T, w *world) (p wiring.Pipeline, running *atomic.Int32) {
 		a, b := w.node("a", nil), w.node("b", nil)
 		running = new(atomic.Int32)
 		p = pipelineTo(t, a, b, func(ctx context.Context, _ string, body []byte) ([]byte, error) {

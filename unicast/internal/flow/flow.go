@@ -14,9 +14,6 @@ const (
 	// be reordered at the receiver, which buffers up to this many.
 	MaxInFlight = 128
 
-	// MaxInFlightBefore3 replaces MaxInFlight for peers below protocol level 3.
-	MaxInFlightBefore3 = 32
-
 	// nagleThreshold is the number of frames in flight at which a partial frame is held back to collect more
 	// messages. Nagle's algorithm (RFC 896) uses 1, but 2 keeps the peer busy while an acknowledgment is in transit.
 	nagleThreshold = 2

@@ -23,14 +23,13 @@ type Queue struct {
 	s     *Sender
 	users atomic.Int64
 
-	changed  <-chan struct{} // closed when members may be out of date
-	names    []string        // if set, used instead of the Directory's members
-	revision uint64          // the revision of names
-	members  []*memberView
-	empty    error            // why members is empty
-	emptied  time.Time        // when members became empty
-	partial  bool             // the member list may be incomplete, because the Directory is still fetching
-	overdue  map[string]error // live nodes whose membership could not be fetched in time
+	changed <-chan struct{} // closed when members may be out of date
+	names   []string        // if set, used instead of the Directory's members
+	members []*memberView
+	empty   error            // why members is empty
+	emptied time.Time        // when members became empty
+	partial bool             // the member list may be incomplete, because the Directory is still fetching
+	overdue map[string]error // live nodes whose membership could not be fetched in time
 
 	attempts         uint64        // total number of attempts
 	typical          time.Duration // moving median of the latency of successful replies
@@ -52,13 +51,9 @@ type Queue struct {
 
 func (q *Queue) Release() { q.users.Add(-1) }
 
-func (q *Queue) SetMembers(names []string, revision uint64) {
+func (q *Queue) SetMembers(names []string) {
 	q.s.mu.Lock()
 	defer q.s.mu.Unlock()
-	if revision < q.revision {
-		return
-	}
-	q.revision = revision
 	if slices.Equal(names, q.names) {
 		return
 	}

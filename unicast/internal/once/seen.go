@@ -34,7 +34,7 @@ const PushSeq = 1 << 63
 
 // BulkSeq returns the sequence number of call n on a bulk connection. lane, from 0 to 7, identifies the connection.
 // Each lane has a separate number space, so that faster connections cannot move a slow call out of the receiver's
-// window. Receivers support these numbers from protocol level 3.
+// window.
 func BulkSeq(lane uint8, n uint64) uint64 { return 1<<63 | uint64(lane)<<60 | n&(1<<60-1) }
 
 // Seen records recent messages, so that none reaches the handler twice, and their answers, so that a duplicate gets

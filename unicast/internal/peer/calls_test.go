@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/internal/testutil/simnet"
 	"github.com/parley-mesh/parley/sp"
 )
@@ -80,24 +79,6 @@ func TestEachClassGetsABulkConnectionWhileThereAreSpareOnes(t *testing.T) {
 		user.NoteReply("report", 1)
 		if l.WantsBulk(User, "report", 1) {
 			f.Error("a small reply did not move the topic back")
-		}
-	})
-}
-
-func TestProtocolIsAskedOncePerInstance(t *testing.T) {
-	withPool(t, func(f *fixture) {
-		for _, want := range []int{protocol.LevelLinks, protocol.LevelLinks - 1} {
-			r := f.start("a")
-			r.level.Store(int32(want))
-			for range 2 {
-				if level, _ := f.pool.Protocol(f.Context(), "a"); level != want || len(r.hellos.all()) != 1 {
-					f.Errorf("got level %d after %d hellos, want %d after one", level, len(r.hellos.all()), want)
-				}
-				f.router.breakConnections()
-			}
-		}
-		if f.connect(Calls, "a").Bulk(f.Context(), User) != nil {
-			f.Error("a peer without support for bulk connections got one")
 		}
 	})
 }

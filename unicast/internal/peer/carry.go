@@ -9,6 +9,7 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/unicast/internal/series"
 )
 
@@ -61,7 +62,7 @@ func (c *carried) dropRepeats() (count int) {
 
 // carryUnwritten closes a push connection that failed with err, and keeps its unsent pushes for the next link.
 func (l *Link) carryUnwritten(err error) {
-	l.out.Shut()
+	friend.Of(l.out).Shut()
 	if queued, _ := l.out.Queued(); queued > 0 || isDone(l.out) {
 		now, cancel := context.WithCancel(context.Background())
 		cancel()

@@ -182,7 +182,6 @@ func (r *recorded[T]) all() []T {
 // A receiver is one instance of a peer. It answers every call, and records what arrives.
 type receiver struct {
 	host      *simnet.Process
-	level     atomic.Int32  // its protocol level
 	confirmed atomic.Uint64 // the number of pushes that it confirms
 
 	pushes  recorded[string] // their topics
@@ -195,7 +194,6 @@ type receiver struct {
 // start starts a new instance of a node, and lists it in the directory.
 func (f *fixture) start(name string) *receiver {
 	r := &receiver{host: f.startHost()}
-	r.level.Store(protocol.LevelPushSeries)
 	l := listing{host: r.host.Addr(), instance: uint64(f.instances)}
 	calls, err := sp.ListenReplier(l.endpoint(ServiceCalls).URL, r.handleCall, socketConfig(r.host))
 	f.wantErr("listen", err, nil)
@@ -213,7 +211,7 @@ func (r *receiver) handleCall(_ context.Context, in sp.Inbound) []byte {
 	switch env.Topic {
 	case protocol.TopicHello:
 		r.hellos.add(string(env.Body))
-		reply.Body = []byte{byte(r.level.Load())}
+		reply.Body = []byte{protocol.HelloReply}
 	case protocol.TopicPushed:
 		reply.Body = series.AppendNumber(nil, r.confirmed.Load())
 	case protocol.TopicCancel:

@@ -9,6 +9,7 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/sp"
 	"github.com/parley-mesh/parley/unicast/internal/slots"
 	"github.com/parley-mesh/parley/unicast/internal/wait"
@@ -54,10 +55,9 @@ type Link struct {
 	open     atomic.Bool   // written under pool.mu
 	users    wait.Gate     // calls that use or wait for the link; closed when the link is retired
 	used     atomic.Uint64 // value of pool.epoch at the last use
-	probing  atomic.Bool   // a goroutine started by Suspect or protocolSoon is running
+	probing  atomic.Bool   // a goroutine started by Suspect is running
 	watched  atomic.Bool   // a goroutine started by watchStuckLinks is running
 	reported atomic.Bool   // the link's silence has been logged
-	protocol atomic.Int32  // cached protocol level of the peer; 0 if unknown
 	relaying atomic.Int64  // bytes of the unanswered calls on a spliced link
 
 	stalledAt atomic.Pointer[time.Time] // start of the silence that IsStalled reports
@@ -95,8 +95,15 @@ func newLinkLocked(p *Pool, n *peer, kind Kind, ep codec.Endpoint) *Link {
 // connection is a *sp.RequestConn or a *sp.PushConn.
 type connection interface {
 	Done() <-chan struct{}
-	Renew() time.Time
 	Close() error
+}
+
+// renewalOf returns the time at which conn should be replaced, or the zero time.
+func renewalOf(conn connection) time.Time {
+	if out, ok := conn.(*sp.PushConn); ok {
+		return friend.Of(out).Renew()
+	}
+	return friend.Of(conn.(*sp.RequestConn)).Renew()
 }
 
 func isDone(conn connection) bool {
@@ -177,7 +184,7 @@ func (l *Link) serve(conn connection) error {
 	idle := time.NewTicker(max(p.IdleTimeout/idleChecks, 1))
 	defer idle.Stop()
 	var renew <-chan time.Time
-	if at := conn.Renew(); !at.IsZero() {
+	if at := renewalOf(conn); !at.IsZero() {
 		renew = time.After(time.Until(at))
 	}
 	for checks, epoch := 0, uint64(0); !l.users.IsClosed(); {
@@ -274,7 +281,7 @@ func (l *Link) retireLocked(cause error) {
 	}
 	if !l.isRetired {
 		l.isRetired, l.peer.current[l.kind] = true, nil
-		if l.isOpen() && l.Conn != nil && isDone(l.Conn) && !l.Conn.Admitted() {
+		if l.isOpen() && l.Conn != nil && isDone(l.Conn) && !friend.Of(l.Conn).Admitted() {
 			// The peer may have rejected the connection after a call was sent early.
 			l.peer.cautious = true
 		}

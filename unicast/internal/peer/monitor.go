@@ -140,7 +140,7 @@ func (m *monitor) check() {
 //
 // Prompt acknowledgments do not count, because the kernel sends those even for a frozen process.
 func (m *monitor) watchTransfers(ctx context.Context, found func()) {
-	before := make(map[*Link]sp.Progress)
+	before := make(map[*Link]underlay.Progress)
 	for await.Sleep(ctx, m.Heartbeat/4) { // most checks finish before the first sample
 		m.watchStuckLinks() // the run loop is blocked during a check, so do its work here
 		for _, l := range m.openLinks(m.peer.name) {

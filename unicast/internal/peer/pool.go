@@ -12,6 +12,7 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/limit/lru"
 	"github.com/parley-mesh/parley/internal/limit/ratelog"
 	"github.com/parley-mesh/parley/internal/net/underlay"
@@ -29,7 +30,6 @@ type Directory interface {
 type Config struct {
 	Directory Directory
 	SP        sp.Config
-	Overlay   sp.Overlay      // used for all dials
 	Router    underlay.Router // if nil, endpoints are dialed at their advertised ports
 	NoRelays  bool            // do not use relays, even if the node does
 	FitWindow bool            // InFlight is only the minimum number of slots
@@ -264,7 +264,7 @@ func (p *Pool) Drain(ctx context.Context) {
 		}
 		p.mu.RUnlock()
 		for _, l := range pushing {
-			l.out.Shut()
+			friend.Of(l.out).Shut()
 			if l.out.Drain(ctx) != nil || !l.resend.awaitConfirmed(ctx) || isDone(l.out) { // the link's remaining pushes will be carried over
 				ends = append(ends, l.closed)
 			}

@@ -7,7 +7,8 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/internal/await"
-	"github.com/parley-mesh/parley/sp"
+	"github.com/parley-mesh/parley/internal/friend"
+	"github.com/parley-mesh/parley/internal/net/underlay"
 )
 
 // activity records when the peer last acknowledged data on a link. The kernel provides only a counter, so the time is
@@ -18,11 +19,11 @@ type activity struct {
 	at           time.Time
 }
 
-func (l *Link) Progress() sp.Progress {
+func (l *Link) Progress() underlay.Progress {
 	if l.out != nil {
-		return l.out.Progress()
+		return friend.Of(l.out).Progress()
 	}
-	return l.Conn.Progress()
+	return friend.Of(l.Conn).Progress()
 }
 
 func (l *Link) LastProgress() time.Time {

@@ -6,7 +6,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/sp"
 )
 
@@ -77,7 +76,6 @@ func TestUndeliverablePushesAreReportedOnce(t *testing.T) {
 func TestFastPathNeedsAKnownTopicAndAnUnchangedDirectory(t *testing.T) {
 	withPool(t, func(f *fixture) {
 		r := f.start("a")
-		f.pool.Protocol(f.Context(), "a")
 		f.push("a", 0, "one", "two")
 		if !f.pool.TryPush("a", "two", nil) || !f.pool.TryPush("a", "one", nil) || f.pool.TryPush("a", "new", nil) {
 			f.Error("TryPush must accept exactly the topics that were pushed before")
@@ -96,7 +94,6 @@ func TestRelayedPushesAreResentUnlessConfirmed(t *testing.T) {
 		f.router.needsRelay.Store(true)
 		r := f.start("a")
 		r.confirmed.Store(1)
-		f.pool.Protocol(f.Context(), "a")
 		f.push("a", 0, "x", "y", "x")
 		sleep(2 * confirmAfter)
 		f.router.breakConnections()
@@ -105,20 +102,6 @@ func TestRelayedPushesAreResentUnlessConfirmed(t *testing.T) {
 		if starts := r.starts.all(); len(starts) != 1 || starts[0].First != 1 || starts[0].Repeats != 2 {
 			f.Errorf("got %+v, want two repeats from number 1", starts)
 		}
-	})
-}
-
-func TestPeerThatCannotDetectDuplicatesGetsNoResends(t *testing.T) {
-	withPool(t, func(f *fixture) {
-		f.router.needsRelay.Store(true)
-		r := f.start("a")
-		r.level.Store(protocol.LevelPushSeries - 1)
-		f.push("a", 0, "first")
-		sleep(confirmAfter / 2)
-		f.router.breakConnections()
-		f.push("a", 0, "second")
-		sleep(time.Second)
-		f.wantPushes(r, "first", "second")
 	})
 }
 

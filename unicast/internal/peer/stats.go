@@ -3,6 +3,8 @@ package peer
 import (
 	"sync/atomic"
 	"time"
+
+	"github.com/parley-mesh/parley/internal/friend"
 )
 
 type Counters struct {
@@ -63,6 +65,6 @@ func (p *Pool) Usage() Usage {
 }
 
 func (u *Usage) addPushed(l *Link) {
-	messages, size := l.out.Offered()
+	messages, size := friend.Of(l.out).Offered()
 	u.Pushed, u.PushedBytes = u.Pushed+messages, u.PushedBytes+size
 }

@@ -27,7 +27,6 @@ func TestExtraSlots(t *testing.T) {
 	}{
 		"default":        {Need{Path: lowLatencyPath{}}, true, 32},
 		"explicit limit": {Need{Path: lowLatencyPath{}}, false, 8},
-		"older receiver": {Need{Path: lowLatencyPath{isOld: true}}, true, 8},
 		"larger calls":   {Need{Path: lowLatencyPath{}, Size: 50}, true, 10},
 	} {
 		p := &Pool{Config: Config{Calls: 8, Bytes: 1000, Elastic: c.elastic}}

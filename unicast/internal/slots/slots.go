@@ -28,12 +28,6 @@ type Config struct {
 type Path interface {
 	// FarRoundTrip returns the round-trip time of a high-latency link that the window should fill, or 0.
 	FarRoundTrip() time.Duration
-
-	// HasSpare reports whether the receiver may accept an additional connection for spare slots.
-	HasSpare() bool
-
-	// HasExtra reports whether the receiver handles ExtraFactor times the usual number of calls concurrently.
-	HasExtra() bool
 }
 
 type Need struct {
@@ -147,7 +141,7 @@ func (p *Pool) hasCommonLocked(need *Need) bool {
 }
 
 func (p *Pool) hasExtraLocked(need *Need) bool {
-	return !need.Deadline.IsZero() && p.common.admits(need.Size, p.backoff.slots(p.Calls), p.Bytes/2) && need.Path.HasExtra()
+	return !need.Deadline.IsZero() && p.common.admits(need.Size, p.backoff.slots(p.Calls), p.Bytes/2)
 }
 
 // isCloggedLocked reports whether calls on other topics may have used up the receiver's memory for the connection, so
@@ -155,7 +149,7 @@ func (p *Pool) hasExtraLocked(need *Need) bool {
 // twice the size of the calls.
 func (p *Pool) isCloggedLocked(t *topic, need *Need) bool {
 	others := p.common.bytes - t.common.bytes
-	return p.Elastic && need.Bulk && others > 0 && others+need.Size > p.Bytes/2 && need.Path.HasSpare()
+	return p.Elastic && need.Bulk && others > 0 && others+need.Size > p.Bytes/2
 }
 
 // hasSpareLocked reports whether a call may take a spare slot. Each topic and each family of topics is limited to a
@@ -164,8 +158,7 @@ func (p *Pool) hasSpareLocked(t *topic, need *Need) bool {
 	return p.Elastic &&
 		t.all.admits(need.Size, p.Calls/8, p.Bytes/4) &&
 		t.family.admits(need.Size, p.Calls/2, p.Bytes/2) &&
-		p.spare.admits(need.Size, p.Calls, p.Bytes) &&
-		need.Path.HasSpare()
+		p.spare.admits(need.Size, p.Calls, p.Bytes)
 }
 
 func (p *Pool) takeLocked(t *topic, need *Need, k kind) Slot {

@@ -9,11 +9,9 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
-type lowLatencyPath struct{ isOld bool }
+type lowLatencyPath struct{}
 
 func (lowLatencyPath) FarRoundTrip() time.Duration { return 0 }
-func (n lowLatencyPath) HasSpare() bool            { return !n.isOld }
-func (n lowLatencyPath) HasExtra() bool            { return !n.isOld }
 
 func request(p *Pool, path Path, topic string, count int) (waiters []*Waiter) {
 	for range count {
@@ -44,20 +42,18 @@ func TestShares(t *testing.T) {
 	}
 }
 
-// With an explicit limit or an older receiver, there are no spare slots.
+// With an explicit limit, there are no spare slots.
 func TestTopicsTakeTurns(t *testing.T) {
-	for _, isOld := range []bool{false, true} {
-		p := &Pool{Config: Config{Calls: 2, Bytes: 1000, Elastic: isOld}}
-		slow := request(p, lowLatencyPath{isOld}, "slow", 100)
-		other := request(p, lowLatencyPath{isOld}, "other", 1)[0]
-		slow[0].Release()
-		if other.IsHeld() || !slow[2].IsHeld() {
-			t.Error("the first free slot did not go to the oldest waiting call")
-		}
-		slow[1].Release()
-		if !other.IsHeld() || slow[3].IsHeld() {
-			t.Error("the second free slot did not go to the other topic")
-		}
+	p := &Pool{Config: Config{Calls: 2, Bytes: 1000}}
+	slow := request(p, lowLatencyPath{}, "slow", 100)
+	other := request(p, lowLatencyPath{}, "other", 1)[0]
+	slow[0].Release()
+	if other.IsHeld() || !slow[2].IsHeld() {
+		t.Error("the first free slot did not go to the oldest waiting call")
+	}
+	slow[1].Release()
+	if !other.IsHeld() || slow[3].IsHeld() {
+		t.Error("the second free slot did not go to the other topic")
 	}
 }
 

@@ -94,11 +94,13 @@ func TestDirectoryGetsRevocationsFromItsAgent(t *testing.T) {
 
 	go func() { <-agent.calls <- api.IdentityFeed{Revoked: lists[0]} }()
 	id := directoryOf(t, agent).Identity()
-	if !identity.HasPublished(id.Published(), lists[0]) {
+	if !friend.Of(new(identity.Identity)).HasPublished(friend.Of(id).Published(), lists[0]) {
 		t.Error("the Directory opened without the revocation list")
 	}
 	<-agent.calls <- api.IdentityFeed{Revoked: lists[1]}
-	testwait.For(t, "a change arrives", func() bool { return identity.HasPublished(id.Published(), lists[1]) })
+	testwait.For(t, "a change arrives", func() bool {
+		return friend.Of(new(identity.Identity)).HasPublished(friend.Of(id).Published(), lists[1])
+	})
 
 	g := access.GateOf(id)
 	g.Pause()
@@ -108,7 +110,7 @@ func TestDirectoryGetsRevocationsFromItsAgent(t *testing.T) {
 	}
 	again <- api.IdentityFeed{Revoked: lists[2]}
 	testwait.For(t, "the gate opens", g.IsOpen)
-	if !identity.HasPublished(id.Published(), lists[2]) {
+	if !friend.Of(new(identity.Identity)).HasPublished(friend.Of(id).Published(), lists[2]) {
 		t.Error("the gate opened without the latest revocation list")
 	}
 }

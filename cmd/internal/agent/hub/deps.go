@@ -8,7 +8,7 @@ import (
 
 // The library detects these interfaces at run time, so only these assertions would catch a changed method signature.
 var (
-	_ unicast.Starter                          = (*Hub)(nil)
+	_ wiring.Starter[unicast.Message]          = (*Hub)(nil)
 	_ unicast.Limiter                          = (*Hub)(nil)
 	_ unicast.TopicChecker                     = (*Hub)(nil)
 	_ wiring.Taker[unicast.Message]            = (*Hub)(nil)

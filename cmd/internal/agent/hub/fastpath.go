@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/internal/control/api"
-	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/net/flush"
+	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -23,11 +23,11 @@ var errGivenBack = fmt.Errorf("%w: %w", unicast.ErrBusy, errUnseen)
 var fastMessages = sync.Pool{New: func() any { return new(message) }}
 
 // Start accepts a message only if a listener can take it immediately and no other listener needs a copy.
-func (h *Hub) Start(p *unicast.Pending, um *unicast.Message, b *flush.Batch) bool {
+func (h *Hub) Start(p wiring.Pending, um *unicast.Message, b *flush.Batch) bool {
 	id, now := um.ID.String(), time.Now()
 	m := fastMessages.Get().(*message)
 	m.Kind, m.Topic, m.Group = kindName(um.Kind), um.Topic, um.Group
-	m.pending, m.lane.plain, m.Deadline = p, um.Plain, friend.Of(p).Deadline
+	m.pending, m.lane.plain, m.Deadline = p, um.Plain, p.Deadline()
 	h.mu.Lock()
 	defer h.unlock(b)
 	h.arrivals++

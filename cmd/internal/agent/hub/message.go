@@ -13,6 +13,7 @@ import (
 	"github.com/parley-mesh/parley/internal/net/flush"
 	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 	"github.com/parley-mesh/parley/internal/text/display"
+	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -28,7 +29,7 @@ type message struct {
 
 	// Either done or pending receives the result. pending is used on the fast path, where the body is not kept.
 	done    func(result)
-	pending *unicast.Pending
+	pending wiring.Pending
 
 	number uint64 // arrival order
 	stage  stage

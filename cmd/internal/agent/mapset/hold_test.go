@@ -10,6 +10,7 @@ import (
 
 	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/parleytest"
 )
 
@@ -23,7 +24,7 @@ func must(t *testing.T, err error) {
 func TestForbiddenReleaseTakesEffectOnceThePolicyAllowsIt(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		node := parleytest.NewSecured(t).Start(parley.Config{Name: "a"})
-		set := New(node.Cluster, node.Mail.Budget(), slog.New(slog.DiscardHandler))
+		set := New(node.Cluster, friend.Of(node.Mail).Budget(), slog.New(slog.DiscardHandler))
 		m, err := set.open(Spec{Name: "online", MapOptions: cluster.MapOptions{Owned: true}})
 		must(t, err)
 		hold := func(key, value string) (release func()) {

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/friend"
 )
 
 const (
@@ -41,7 +42,7 @@ func (m *Map) AwaitClient(ctx context.Context, wait func(context.Context) error)
 
 // largestState returns an upper bound on the size of any one map, in bytes.
 func (s *Set) largestState() int {
-	for _, u := range s.node.Usage() {
+	for _, u := range friend.Of(s.node).Usage() {
 		if u.Name == "state_bytes" {
 			return int(u.Used)
 		}

@@ -11,7 +11,7 @@ import (
 	"github.com/coder/websocket"
 	"github.com/parley-mesh/parley/cmd/internal/agent/session"
 	"github.com/parley-mesh/parley/internal/control/api"
-	"github.com/parley-mesh/parley/sp"
+	"github.com/parley-mesh/parley/internal/net/tcp"
 )
 
 func (c *apiCall) websocket(ctx context.Context) (any, error) {
@@ -33,7 +33,7 @@ func (c *apiCall) websocket(ctx context.Context) (any, error) {
 			"a proxy must use HTTP/1.1, and forward the Upgrade and Connection headers").withStatus(up.status)
 	}
 	conn := newWebsocketConn(ws, g.limits, func() { g.stats.streamsCutOff.Add(1) })
-	defer sp.WatchHost(up.socket, conn.giveUp)()
+	defer tcp.WatchHost(up.socket, conn.giveUp)()
 	defer context.AfterFunc(c.validity, func() { _ = conn.Close() })()
 	var pinging sync.WaitGroup
 	defer pinging.Wait()

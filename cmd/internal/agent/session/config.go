@@ -13,7 +13,7 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/control/frame"
 	"github.com/parley-mesh/parley/internal/net/flush"
-	"github.com/parley-mesh/parley/unicast"
+	"github.com/parley-mesh/parley/internal/wiring"
 )
 
 // Config configures a session. All fields are required unless noted otherwise.
@@ -70,7 +70,7 @@ type Agent interface {
 // If it declines a message, or a call fails, the session falls back to [Agent].
 type FastPath interface {
 	// StartCall starts a send or request as unicast.Messenger.Start does. If it returns false, it has done nothing.
-	StartCall(ctx context.Context, c *unicast.Call, d *api.Delivery, timeout time.Duration, then unicast.Completion, b *flush.Batch) bool
+	StartCall(ctx context.Context, c *wiring.Call, d *api.Delivery, timeout time.Duration, then wiring.Completion, b *flush.Batch) bool
 
 	// PublishQuiet and PushQuiet are like Agent.Deliver, for a message without options whose result is not needed. They
 	// do not retain body. If done is false, they have done nothing.

@@ -9,7 +9,7 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/control/frame"
 	"github.com/parley-mesh/parley/internal/net/flush"
-	"github.com/parley-mesh/parley/unicast"
+	"github.com/parley-mesh/parley/internal/wiring"
 )
 
 // An attempt is a send or request on the fast path, which handles only success. If the attempt fails or the client
@@ -17,7 +17,7 @@ import (
 // waiting, keys and the wording of faults.
 type attempt struct {
 	call     *clientCall
-	fast     unicast.Call
+	fast     wiring.Call
 	delivery api.Delivery
 	body     *[]byte // from the bodies pool
 	begun    time.Time

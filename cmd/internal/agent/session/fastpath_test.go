@@ -16,7 +16,7 @@ import (
 	"github.com/parley-mesh/parley/internal/control/frame"
 	"github.com/parley-mesh/parley/internal/net/flush"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
-	"github.com/parley-mesh/parley/unicast"
+	"github.com/parley-mesh/parley/internal/wiring"
 )
 
 // A timeout of more than an hour keeps a call off the sender's fast path.
@@ -139,11 +139,11 @@ func TestQuietMessagesKeepOrderAndHeadersAcrossPaths(t *testing.T) {
 // fakeFastPath accepts all messages, and lets the test complete the calls.
 type fakeFastPath struct {
 	session.FastPath
-	calls chan unicast.Completion
+	calls chan wiring.Completion
 	quiet chan context.Context
 }
 
-func (d fakeFastPath) StartCall(_ context.Context, _ *unicast.Call, _ *api.Delivery, _ time.Duration, then unicast.Completion, _ *flush.Batch) bool {
+func (d fakeFastPath) StartCall(_ context.Context, _ *wiring.Call, _ *api.Delivery, _ time.Duration, then wiring.Completion, _ *flush.Batch) bool {
 	d.calls <- then
 	return true
 }
@@ -160,7 +160,7 @@ func (d fakeFastPath) PushQuiet(ctx context.Context, _, _ string, _ codec.Header
 
 // serveFastPath is serveFake with a fakeFastPath.
 func serveFastPath(t *testing.T, deliver deliverFunc) (p *peer, d fakeFastPath, end func() string) {
-	d = fakeFastPath{calls: make(chan unicast.Completion), quiet: make(chan context.Context)}
+	d = fakeFastPath{calls: make(chan wiring.Completion), quiet: make(chan context.Context)}
 	p, end = serveFakeWith(t, hello, deliver, func(c *session.Config) { c.FastPath = d })
 	return p, d, end
 }
@@ -235,7 +235,7 @@ func TestCancelledListenerGetsNoFurtherPush(t *testing.T) {
 // acceptingFastPath completes every call successfully, so it hides no missing check.
 type acceptingFastPath struct{ session.FastPath }
 
-func (acceptingFastPath) StartCall(_ context.Context, _ *unicast.Call, _ *api.Delivery, _ time.Duration, then unicast.Completion, _ *flush.Batch) bool {
+func (acceptingFastPath) StartCall(_ context.Context, _ *wiring.Call, _ *api.Delivery, _ time.Duration, then wiring.Completion, _ *flush.Batch) bool {
 	go then.Complete(nil, "", nil, nil)
 	return true
 }

@@ -46,7 +46,7 @@ type Record struct {
 }
 
 func Begin(dir string) error {
-	return identity.Replace(filepath.Join(dir, File), 0o644, []byte(markStart+"\n"))
+	return fsutil.WriteFile(filepath.Join(dir, File), 0o644, []byte(markStart+"\n"))
 }
 
 func Add(dir string, cert *x509.Certificate) error { return appendTo(dir, encode(cert)) }

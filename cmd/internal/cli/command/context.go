@@ -12,10 +12,9 @@ import (
 	"strings"
 
 	"github.com/BurntSushi/toml"
-
 	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/control/socket"
+	"github.com/parley-mesh/parley/internal/storage/fsutil"
 	"github.com/parley-mesh/parley/internal/text/suggest"
 )
 
@@ -115,7 +114,7 @@ func (s Context) Save(path string) error {
 	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
 		return err
 	}
-	return identity.Replace(path, 0o600, b)
+	return fsutil.WriteFile(path, 0o600, b)
 }
 
 func (c *Console) LoadContext(name string) (Context, error) {

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/identity"
-
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/sp"
 )
 
@@ -115,7 +115,7 @@ func openPeer(s *socketRun) error {
 }
 
 func authenticatedName(peer string) string {
-	if p, err := identity.ParsePeer(peer); err == nil {
+	if p, err := friend.Of(new(identity.Identity)).ParsePeer(peer); err == nil {
 		return p.Name
 	}
 	return peer

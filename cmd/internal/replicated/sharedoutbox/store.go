@@ -5,7 +5,9 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/wiring"
+	"github.com/parley-mesh/parley/unicast"
 )
 
 // Store is an outbox as the agent's API presents it, on this node or on another. Every error is an *api.Fault.
@@ -79,9 +81,18 @@ type Page struct {
 	Next    Cursor            `json:"next,omitzero"` // zero on the last page
 }
 
-// Transport carries the calls between agents. *unicast.Messenger implements it.
+// Transport carries the calls between agents.
 type Transport interface {
 	Reserve(topic string, fn func(ctx context.Context, from string, body []byte) ([]byte, error)) error
 	RequestReserved(ctx context.Context, node, topic string, body []byte) ([]byte, error)
 	RoundTrip(node string) time.Duration
+}
+
+// TransportOf returns the Transport that uses m.
+func TransportOf(m *unicast.Messenger) Transport { return messenger{m} }
+
+type messenger struct{ *unicast.Messenger }
+
+func (m messenger) RoundTrip(node string) time.Duration {
+	return friend.Of(m.Messenger).RoundTrip(node)
 }
