@@ -127,6 +127,10 @@ func (r *latest) read(p mangos.ProtocolPipe) {
 func (r *latest) tell(p mangos.ProtocolPipe, gone <-chan struct{}) {
 	for {
 		r.mu.Lock()
+		if r.closed { // Close also signals change, but the value must not be sent again
+			r.mu.Unlock()
+			return
+		}
 		m, change := r.value, r.change
 		if m != nil {
 			m.Clone() // the message is shared, so it must not be modified
