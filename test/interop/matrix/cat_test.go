@@ -11,8 +11,12 @@ import (
 	"io"
 	"os"
 	"os/exec"
+	"regexp"
+	"slices"
 	"strings"
 	"sync"
+
+	"github.com/parley-mesh/parley/internal/await"
 )
 
 // A catEnd runs one nngcat or nanocat process per conversation. The process prints one line per received message. It
@@ -23,6 +27,7 @@ type catEnd struct {
 	file    string // holds the message to send
 	cancel  context.CancelFunc
 	wg      sync.WaitGroup
+	dialed  chan struct{} // receives when the process reports its connection; nil if it reports none
 
 	mu     sync.Mutex
 	stderr bytes.Buffer
@@ -34,7 +39,12 @@ func openNngcat(s setup) (end, error) {
 	if role == "pair" {
 		role = "pair0"
 	}
-	if s.listen {
+	switch {
+	case dialsWebSocket(s):
+		// nng abandons a WebSocket handshake after 2 s, even if the listener has completed its part. A message that we
+		// sent on that connection would be lost, so nngcat must report when it has connected.
+		where = []string{"--verbose", "--dial", s.url}
+	case s.listen:
 		// A client asks a websocket server for the host that it dialed.
 		where = []string{"--listen", strings.Replace(s.url, "wss://127.0.0.1", "wss://localhost", 1)}
 	}
@@ -57,6 +67,8 @@ func openNngcat(s setup) (end, error) {
 	}
 	return startCat("nngcat", role, args, s, interval)
 }
+
+func dialsWebSocket(s setup) bool { return !s.listen && strings.HasPrefix(s.url, "ws") }
 
 func openNanocat(s setup) (end, error) {
 	where := []string{"--connect", s.url}
@@ -96,6 +108,10 @@ func startCat(name, role string, args []string, s setup, interval string) (end, 
 	}
 	ctx, cancel := context.WithCancel(context.Background())
 	e.cancel, e.command = cancel, append([]string{name}, args...)
+	if slices.Contains(args, "--verbose") {
+		e.dialed = make(chan struct{}, 1)
+		e.command = append([]string{"stdbuf", "-oL"}, e.command...) // nngcat does not flush its report
+	}
 	cmd, out, err := e.start(ctx)
 	if err != nil {
 		cancel()
@@ -132,16 +148,22 @@ func (e *catEnd) read(out io.Reader) {
 		if err != nil {
 			return
 		}
+		if strings.HasPrefix(line, "Connected to: ") {
+			await.Signal(e.dialed)
+			continue
+		}
 		e.put([]byte(strings.TrimSuffix(strings.TrimPrefix(line, `"`), "\"\n")))
 	}
 }
 
-// wasLate reports whether nngcat exited as version 1.5 does when it misses its send interval. If so, it clears the
-// error so that the process can be restarted.
+var lateExit = regexp.MustCompile("Unable to dial on .*: Timed out|Cannot set recv timeout")
+
+// wasLate reports whether nngcat exited because it missed one of its own time limits: that of a WebSocket handshake or,
+// in version 1.5, its send interval. If so, it clears the error so that the process can be restarted.
 func (e *catEnd) wasLate() bool {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	if !strings.Contains(e.stderr.String(), "Cannot set recv timeout") {
+	if !lateExit.MatchString(e.stderr.String()) {
 		return false
 	}
 	e.stderr.Reset()
@@ -157,8 +179,20 @@ func (e *catErrors) Write(b []byte) (int, error) {
 	return e.stderr.Write(b)
 }
 
-// connected returns immediately, because a cat does not report its connections.
-func (e *catEnd) connected(context.Context) error { return nil }
+// connected waits until the process has reported its connection, if it reports one.
+func (e *catEnd) connected(ctx context.Context) error {
+	if e.dialed == nil {
+		return nil
+	}
+	select {
+	case <-e.dialed:
+		return nil
+	case <-e.exited:
+		return e.failure("ended without a connection")
+	case <-ctx.Done():
+		return e.failure("did not connect in time")
+	}
+}
 
 // say does nothing, because the message was passed on the command line.
 func (e *catEnd) say(context.Context, []byte) error { return nil }

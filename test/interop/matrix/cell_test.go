@@ -7,7 +7,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"log"
 	"strings"
 	"time"
 
@@ -113,37 +112,14 @@ func body(size int) []byte {
 	return b
 }
 
-// execute runs the conversation between new ends.
+// execute runs the conversation between new ends. It chooses another port if some other process has taken the first.
 func (t conversation) execute(ctx context.Context, where *addresses, tls *credentials) error {
-	err := t.tryOnFreePort(ctx, where, tls)
-	if errors.Is(err, errRedialed) {
-		// Our end could also have closed the connection, so the repetition is logged and happens only once.
-		log.Printf("repeating %s: %v", t, err)
-		return t.tryOnFreePort(ctx, where, tls)
-	}
-	return err
-}
-
-// tryOnFreePort repeats the conversation if another process has taken its port.
-func (t conversation) tryOnFreePort(ctx context.Context, where *addresses, tls *credentials) error {
 	for try := 0; ; try++ {
 		err := t.try(ctx, where, tls)
 		if err == nil || try == 3 || !strings.Contains(strings.ToLower(err.Error()), "in use") {
 			return err
 		}
 	}
-}
-
-// errRedialed marks a message that may have gone into an abandoned connection. nng gives up a WebSocket handshake
-// after 2 s, even if the listener has completed its part, and then dials again.
-var errRedialed = errors.New("nngcat has dialed again")
-
-// wasRedialed reports whether nngcat has replaced its first WebSocket connection to our end.
-func (t conversation) wasRedialed(ours, theirs end) bool {
-	role, isRole := ours.(*roleEnd)
-	cat, isCat := theirs.(*catEnd)
-	isWebSocket := t.scheme == "ws" || t.scheme == "wss"
-	return isWebSocket && isCat && cat.command[0] == "nngcat" && isRole && role.Stats().Accepted > 1
 }
 
 func (t conversation) try(ctx context.Context, where *addresses, tls *credentials) (err error) {
@@ -194,9 +170,15 @@ func (t conversation) try(ctx context.Context, where *addresses, tls *credential
 	if t.begins == in {
 		begin, other = theirs, ours
 	}
-	// Always wait for their end, because mangos has a data race when closed during a handshake.
-	if err := errors.Join(begin.connected(ctx), theirs.connected(ctx)); err != nil {
+	// Always wait for their end, because mangos has a data race when closed during a handshake. Wait for it first,
+	// because our end may until then have a connection that theirs is about to abandon.
+	if err := theirs.connected(ctx); err != nil {
 		return err
+	}
+	if begin == ours {
+		if err := ours.connected(ctx); err != nil {
+			return err
+		}
 	}
 	switch {
 	case t.oversized && t.begins == out:
@@ -214,9 +196,6 @@ func (t conversation) try(ctx context.Context, where *addresses, tls *credential
 		return err
 	}
 	if err := expect(ctx, other, t.message, "the message"); err != nil {
-		if ctx.Err() != nil && t.wasRedialed(ours, theirs) {
-			return fmt.Errorf("%w; %w", err, errRedialed)
-		}
 		return err
 	}
 	if t.row.asks {

@@ -5,9 +5,12 @@ package matrix_test
 import (
 	"bytes"
 	"context"
+	"fmt"
 	"log/slog"
 	"sync"
+	"time"
 
+	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/sp"
 )
 
@@ -173,7 +176,15 @@ func openRole(s setup) (end, error) {
 	return e, nil
 }
 
-func (e *roleEnd) connected(ctx context.Context) error { return e.WaitConnected(ctx, 1) }
+// connected also waits until the socket has dropped any connection that the peer has abandoned.
+func (e *roleEnd) connected(ctx context.Context) error {
+	for e.Stats().Pipes > 1 {
+		if !await.Sleep(ctx, time.Millisecond) {
+			return fmt.Errorf("more than one connection: %+v", e.Stats())
+		}
+	}
+	return e.WaitConnected(ctx, 1)
+}
 
 func (e *roleEnd) say(ctx context.Context, body []byte) error { return e.send(ctx, body) }
 
