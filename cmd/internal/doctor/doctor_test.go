@@ -153,6 +153,8 @@ var faults = []struct {
 		s.start(4, s.secured, on(4, func(c *parley.Config) { c.Cluster.Observer = true }))
 	}, `NOTE leaf_away node3 is away . Such a leaf is asleep`},
 	{"leaf without a home", 3, func(s *site) { withLeaf(s); s.cut(3) }, `FAIL leaf_homes The leaf node3 has no home .* The last attempt, at node[12]: no response`},
+	{"leaf that loses its homes during the examination", 3, func(s *site) { withLeaf(s); s.degrade(3, simnet.Fault{Cut: true}) },
+		`FAIL leaf_homes The leaf node3 has no home`},
 	{"leaf behind a captive portal", 3, leafBehindPortal, `FAIL leaf_homes .* a captive portal .* Log in`},
 	{"leaf that expires asleep", 0, leafExpiresAsleep, `FAIL certificate_refused The certificate of node3 .* expired`},
 	{"leaf with a small MTU", 0, narrowLeaf, `FAIL mtu Large packets .* between node3 and node1 .* mtu 1280`},
