@@ -44,34 +44,26 @@ func parseFindings(t *testing.T, out string) (all []finding) {
 	return all
 }
 
-// wantFindings waits until the doctor reports exactly one row per pattern, in order, and returns the rows.
+// wantFindings runs the doctor once, checks that it reports exactly one row per pattern, in order, and returns the rows.
 func wantFindings(t *testing.T, a *harness.Agent, patterns ...string) []finding {
 	t.Helper()
-	return awaitDiagnosis(t, func() *harness.Process { return a.Parley("doctor", "--json") }, patterns...)
+	return wantDiagnosis(t, a.Parley("doctor", "--json"), patterns...)
 }
 
-// awaitDiagnosis is like wantFindings but runs "parley doctor --json" through the given function.
-func awaitDiagnosis(t *testing.T, doctor func() *harness.Process, patterns ...string) []finding {
+// wantDiagnosis is like wantFindings for a "parley doctor --json" that the caller has started.
+func wantDiagnosis(t *testing.T, doctor *harness.Process, patterns ...string) []finding {
 	t.Helper()
-	matches := func(f finding, pattern string) bool { return regexp.MustCompile("^" + pattern).MatchString(f.String()) }
-	const attempts = 8
-	for attempt := 1; ; attempt++ {
-		p := doctor()
-		code := p.Wait()
-		found := parseFindings(t, p.Out())
-		t.Logf("doctor: exit %d: %s%v", code, p.Err(), found)
-		wantCode := 0
-		if slices.ContainsFunc(found, func(f finding) bool { return f.Result != "NOTE" }) {
-			wantCode = 6
-		}
-		if code == wantCode && slices.EqualFunc(found, patterns, matches) {
-			return found
-		}
-		if attempt == attempts {
-			t.Fatalf("want the rows %q", patterns)
-		}
-		time.Sleep(time.Second) // until the nodes recheck their links
+	code := doctor.Wait()
+	found := parseFindings(t, doctor.Out())
+	wantCode := 0
+	if slices.ContainsFunc(found, func(f finding) bool { return f.Result != "NOTE" }) {
+		wantCode = 6
 	}
+	matches := func(f finding, pattern string) bool { return regexp.MustCompile("^" + pattern).MatchString(f.String()) }
+	if code != wantCode || !slices.EqualFunc(found, patterns, matches) {
+		t.Fatalf("doctor: exit %d: %s%v\nwant the rows %q", code, doctor.Err(), found, patterns)
+	}
+	return found
 }
 
 func (h *host) shell(t *testing.T, line string) {
@@ -122,7 +114,9 @@ func TestDoctorOnDroppedFragments(t *testing.T) {
 		a.stop()
 		agents[i] = a.host.start(t, a.Name, append(flags, "--bind", "0.0.0.0:7946", "--join", hosts[(i+1)%len(hosts)].IP)...)
 	}
-	agents[0].waitStatus(t, "alive", agents...)
+	for _, a := range agents {
+		a.waitStatus(t, "alive", agents...)
+	}
 	hosts[2].shell(t, "nft flush chain ip mtu in; nft 'add rule ip mtu in ip frag-off & 0x3fff != 0 counter drop'")
 	for i := range 4 {
 		agents[0].Parley("broadcast", fmt.Sprint("burst", i, strings.Repeat("x", 480))).End(0)
@@ -269,13 +263,43 @@ func (e *edge) start(flags ...string) {
 	e.Agent = e.machine.Agent("edge", append([]string{"--identity", "edge", "--bind", "0.0.0.0:7946", "--join", seed}, flags...)...)
 }
 
+// awaitHomes waits until the edge and the hubs list each other as alive, and all list the edge with the given number of
+// homes. A member has none.
+func (e *edge) awaitHomes(count int, hubs ...*peer) {
+	e.t.Helper()
+	agents, names := []*harness.Agent{e.Agent}, []string{"edge"}
+	for _, hub := range hubs {
+		agents, names = append(agents, hub.Agent), append(names, hub.Name)
+	}
+	for _, a := range agents {
+		a.WaitStatus("alive", names...)
+		awaitHomesAt(e.t, a, count)
+	}
+}
+
+func awaitHomesAt(t *testing.T, a *harness.Agent, count int) {
+	t.Helper()
+	a.WaitStatus("alive", "edge")
+	a.Until(fmt.Sprint("edge has ", count, " homes"), harness.Paced(func() bool {
+		var m struct {
+			Leaf  bool
+			Homes []string
+		}
+		if err := json.Unmarshal([]byte(a.Parley("members", "--json", "--name", "edge").End(0)), &m); err != nil {
+			t.Fatal(err)
+		}
+		return m.Leaf == (count > 0) && len(m.Homes) == count
+	}))
+}
+
 // applyFix restarts the agent with the finding's flags and checks that no findings remain.
-func (e *edge) applyFix(f finding, hub *peer) {
+func (e *edge) applyFix(f finding, hub, hub2 *peer) {
 	e.t.Helper()
 	e.Interrupt()
 	e.End(0)
 	e.start(f.agentFlags(e.t)...)
 	e.Await("Another node joins with")
+	e.awaitHomes(0, hub, hub2)
 	wantFindings(e.t, hub.Agent)
 	wantFindings(e.t, e.Agent)
 }
@@ -304,12 +328,13 @@ func TestDoctorOnNAT(t *testing.T) {
 	w := newInternet(t, 6)
 	inside, nat := w.behindNAT("edge")
 	elsewhere, _ := w.behindNAT("cafe")
-	hub, _ := w.hubs()
+	hub, hub2 := w.hubs()
 	for _, s := range []*station{inside, elsewhere} {
 		s.doctorByJoin()
 	}
 
 	e := startEdge(inside)
+	e.awaitHomes(2, hub, hub2)
 	const want = `NOTE leaf \[edge\] edge is a leaf: it is behind NAT .* come from 10.77.11.2.* --advertise 10.77.11.2:PORT$`
 	found := e.seenByBoth(hub, want)
 	for _, s := range []*station{inside, elsewhere} {
@@ -331,16 +356,13 @@ func TestDoctorOnNAT(t *testing.T) {
 
 	nat.publish("tcp", 17946, inside, 7946)
 	nat.publish("udp", 17946, inside, 7946)
-	e.applyFix(found.withPort("17946"), hub)
+	e.applyFix(found.withPort("17946"), hub, hub2)
 }
 
 // doctorByJoin runs the doctor on a station without an agent.
 func (s *station) doctorByJoin(patterns ...string) {
 	s.net.t.Helper()
-	m := s.machine("alice")
-	awaitDiagnosis(s.net.t, func() *harness.Process {
-		return m.Parley("doctor", "--json", "--join", seed, "--identity", "alice")
-	}, patterns...)
+	wantDiagnosis(s.net.t, s.machine("alice").Parley("doctor", "--json", "--join", seed, "--identity", "alice"), patterns...)
 }
 
 func TestDoctorOnPublishedPort(t *testing.T) {
@@ -359,10 +381,11 @@ func TestDoctorOnPublishedPort(t *testing.T) {
 			container, nat := w.behindNAT("edge")
 			nat.publish("tcp", c.outer, container, 7946)
 			nat.publish("udp", c.outer, container, 7946)
-			hub, _ := w.hubs()
+			hub, hub2 := w.hubs()
 			e := startEdge(container, c.flags...)
+			e.awaitHomes(2, hub, hub2)
 			found := e.seenByBoth(hub, `NOTE leaf \[edge\] edge is a leaf: `+c.want)
-			e.applyFix(found.withPort(fmt.Sprint(c.outer)), hub)
+			e.applyFix(found.withPort(fmt.Sprint(c.outer)), hub, hub2)
 		})
 	}
 }
@@ -373,8 +396,9 @@ func TestDoctorOnPortPublishedUnderItsOwnNumber(t *testing.T) {
 	container, nat := w.behindNAT("edge")
 	nat.publish("tcp", 7946, container, 7946)
 	nat.publish("udp", 7946, container, 7946)
-	hub, _ := w.hubs()
+	hub, hub2 := w.hubs()
 	e := startEdge(container)
+	e.awaitHomes(0, hub, hub2)
 	wantFindings(t, hub.Agent)
 	wantFindings(t, e.Agent)
 }
@@ -396,11 +420,12 @@ func TestDoctorOnFirewallOfLeaf(t *testing.T) {
 	w := newInternet(t, 3)
 	server := w.open("edge", openIP)
 	server.closeFirewall()
-	hub, _ := w.hubs()
+	hub, hub2 := w.hubs()
 	e := startEdge(server)
+	e.awaitHomes(2, hub, hub2)
 	server.shell(e.seenByBoth(hub, `NOTE leaf \[edge\] edge is a leaf: a firewall blocks its port .* on edge: \| iptables -I INPUT`).Command)
 
-	hub.Until("edge is a member", harness.Paced(func() bool { return !strings.Contains(hub.Parley("members").End(0), "leaf") }))
+	e.awaitHomes(0, hub, hub2)
 	wantFindings(t, hub.Agent)
 }
 
@@ -408,12 +433,14 @@ func TestDoctorOnFirewallOfMember(t *testing.T) {
 	t.Parallel()
 	w := newInternet(t, 3)
 	server := w.open("edge", openIP)
-	hub, _ := w.hubs()
+	hub, hub2 := w.hubs()
 	e := startEdge(server, "--leaf=false")
+	e.awaitHomes(0, hub, hub2)
 	server.closeFirewall()
 	wantFindings(t, hub.Agent, `FAIL node_failed \[edge\] edge cannot be dialed .* parley doctor --agent edge$`)
 	found := wantFindings(t, e.Agent, `FAIL unreachable \[edge\] edge cannot be dialed: a firewall blocks its port .* on edge: \| iptables -I INPUT`)
 	server.shell(found[0].Command)
+	e.awaitHomes(0, hub, hub2)
 	wantFindings(t, hub.Agent)
 	wantFindings(t, e.Agent)
 }
@@ -422,24 +449,28 @@ func TestDoctorOnVanishedAddress(t *testing.T) {
 	t.Parallel()
 	w := newInternet(t, 3)
 	server := w.open("edge", openIP)
-	hub, _ := w.hubs()
+	hub, hub2 := w.hubs()
 	e := startEdge(server, "--advertise", openIP, "--leaf=false")
+	e.awaitHomes(0, hub, hub2)
 	server.renumber("10.77.3.9", w.router)
 	found := wantFindings(t, e.Agent, `FAIL unreachable \[edge\] edge cannot be dialed: no interface has its address .* --advertise 10.77.3.9:7946$`)
-	e.applyFix(found[0], hub)
+	e.applyFix(found[0], hub, hub2)
 }
 
 func TestDoctorOnAgentWithoutBind(t *testing.T) {
 	t.Parallel()
 	w := newInternet(t, 3)
-	hub, _ := w.hubs()
+	hub, hub2 := w.hubs()
 	e := &edge{t: t, machine: w.open("edge", openIP).machine("edge")}
 	e.Agent = &harness.Agent{Process: e.machine.Parley("agent", "--identity", "edge", "--join", seed)}
 	e.Await("this node is a leaf")
 	e.Await("cannot join through a leaf")
 	hub.Parley("send", "--wait", "edge", "to the laptop").End(0)
+	for _, home := range []*peer{hub, hub2} {
+		awaitHomesAt(t, home.Agent, 2)
+	}
 	found := wantFindings(t, hub.Agent, `NOTE leaf \[edge\] edge is a leaf: it listens only on loopback .* --bind 0.0.0.0:7946$`)
-	e.applyFix(found[0], hub)
+	e.applyFix(found[0], hub, hub2)
 }
 
 func TestDoctorOnHomes(t *testing.T) {
@@ -448,26 +479,31 @@ func TestDoctorOnHomes(t *testing.T) {
 	hub := w.open("hub", seed).start()
 	laptop := w.open("edge", openIP)
 	e := startEdge(laptop, "--leaf")
+	e.awaitHomes(1, hub)
 	const leaf = `NOTE leaf \[edge\] edge is a leaf by configuration`
 	e.seenByBoth(hub, `NOTE leaf_homes \[edge\] edge has only one home, hub .* --join 10.77.1.2:7946$`, leaf)
 
 	second := w.open("hub2", "10.77.2.2")
 	full := second.start("--join", seed, "--max-leaves", "0")
+	e.awaitHomes(1, hub, full)
 	e.seenByBoth(hub, `WARN leaf_homes \[edge\] edge has only one home, hub .* not connected to hub2.*--max-leaves`, leaf)
 	full.Interrupt()
 	full.End(0)
-	second.start("--join", seed)
+	hub2 := second.start("--join", seed)
+	e.awaitHomes(2, hub, hub2)
 	found := e.seenByBoth(hub, leaf)
 
 	w.router.iptables("-A FORWARD -i to-edge -j DROP")
 	hub.WaitStatus("failed", "edge")
+	hub2.WaitStatus("failed", "edge")
+	e.WaitStatus("failed", "hub", "hub2")
 	wantFindings(t, hub.Agent, `NOTE leaf_away \[edge\] edge is away \| Such a leaf is asleep`)
 	wantOutput(t, hub.Parley("members"), `^edge .* failed .* away$`)
 	wantOutput(t, hub.Parley("info"), `0 failed, 1 away$`)
 	wantFindings(t, e.Agent, `FAIL leaf_homes \[edge\] The leaf edge has no home \| No member responds to`)
 	w.router.iptables("-F FORWARD")
 	hub.WaitStatus("alive", "edge")
-	e.applyFix(found, hub)
+	e.applyFix(found, hub, hub2)
 }
 
 // When a node cannot be dialed and may not be a leaf, the join error refers to command-line flags.
