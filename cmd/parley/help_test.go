@@ -95,6 +95,9 @@ func newStage(h *host, verb, script string) *stage {
 	s := &stage{host: h, addresses: map[string]string{"0.0.0.0:7946": "127.0.0.1:0"}}
 	s.installProgram()
 	s.env = append(s.env, "PARLEY_PRINT=", "PARLEY_PROFILE=")
+	if verb == "sp surveyor" {
+		s.env = append(s.env, "PARLEY_SP_RECV_TIMEOUT=1m") // the host's PARLEY_TIMEOUT does not raise this default of 5 s
+	}
 	start, remote := s.agent, strings.Contains(script, "10.0.0.5")
 	if remote || matches(`^(keys|ca (issue|show|adopt)$)`, verb) {
 		s.must("ca", "issue", "--init", "node1", "node2", "node3", "seed", "alice")
@@ -261,10 +264,6 @@ func (s *stage) play(example string) {
 		})
 	default:
 		p := s.bash(command)
-		// The timeouts in examples are for people. A loaded machine may miss them.
-		for try := 0; try < 5 && (p.wait() == 5 || p.wait() == 6); try++ {
-			p = s.bash(command)
-		}
 		if p.wait() != 0 || matches(`(?m)^parley: `, p.Err()) {
 			s.t.Fatalf("%s: exit code %d: %s", example, p.wait(), p.Err())
 		}
