@@ -42,8 +42,7 @@ func ExampleSend() {
 	defer node.Close()
 
 	err := parley.Send(ctx, node, "shop", "order", Order{Item: "tea"})
-	var failure *parley.Failure
-	if errors.As(err, &failure) {
+	if failure, ok := errors.AsType[*parley.Failure](err); ok {
 		fmt.Println(failure.Code)
 	}
 	var e *parley.Error

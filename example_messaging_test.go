@@ -66,9 +66,8 @@ func ExampleError() {
 		fmt.Println("safe to retry; no handler:", errors.Is(err, parley.ErrNoListener))
 	}
 
-	var failure *parley.Failure
 	err = parley.Send(ctx, till, "shop", "order", "tea")
-	if errors.As(err, &failure) {
+	if failure, ok := errors.AsType[*parley.Failure](err); ok {
 		fmt.Println("error code:", failure.Code)
 	}
 	// Output:

@@ -52,7 +52,7 @@ func (m *carriersMachine) note(t *rapid.T) {
 	h.settled = rapid.Uint64Range(0, h.first).Draw(t, "settled")
 	var batch []heldMessage
 	for i := range rapid.Uint64Range(0, 5).Draw(t, "count") {
-		batch = append(batch, heldMessage{recentMessage: recentMessage{payload: payloadCharged(messageSizes[h.carrier])}, position: h.first + i})
+		batch = append(batch, heldMessage{payload: payloadCharged(messageSizes[h.carrier]), position: h.first + i})
 	}
 	if got, want := m.carriers.note(h, nil, batch), len(m.model) == 0; got != want {
 		t.Fatalf("a watcher is needed: got %v, want %v", got, want)

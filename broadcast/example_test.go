@@ -75,8 +75,7 @@ func Example() {
 	// If any member fails, the error lists the failures by name.
 	receipt, err = all.Reliable(ctx, "config", []byte("v3"))
 	fmt.Println("v3 handled by", receipt.Handled)
-	var partial *broadcast.PartialError
-	if errors.As(err, &partial) {
+	if partial, ok := errors.AsType[*broadcast.PartialError](err); ok {
 		for _, name := range partial.Names() {
 			var remote *unicast.RemoteError
 			errors.As(partial.Failed[name], &remote)

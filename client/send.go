@@ -110,7 +110,7 @@ func failures(sets ...map[string]api.Failure) (errs map[string]error) {
 }
 
 func newOutgoing(kind, to, topic string, body []byte) *outgoing {
-	return &outgoing{Delivery: api.Delivery{Kind: kind, SendOptions: api.SendOptions{Node: to, Topic: topic}, Body: body}}
+	return &outgoing{Kind: kind, Node: to, Topic: topic, Body: body}
 }
 
 func (c *Client) deliver(ctx context.Context, m *outgoing, opts []CallOption) (r api.Result, err error) {

@@ -95,7 +95,7 @@ func (d *dialer) findRelay(ctx context.Context, r *roster.Record, timeout time.D
 			ctx, cancel := context.WithTimeout(ctx, timeout+2*authRoundTrips*roundTrip)
 			defer cancel()
 			begun := time.Now()
-			conn, err := d.Dialer.Dial(ctx, dial.Request{To: r, DialOptions: underlay.DialOptions{Via: relay}})
+			conn, err := d.Dialer.Dial(ctx, dial.Request{To: r, Via: relay})
 			if err != nil {
 				return nil, err
 			}

@@ -93,7 +93,7 @@ func (j *joiner) exchangeAndAwaitLeaves(ctx context.Context, addr netip.AddrPort
 func (j *joiner) joinAsObserver(ctx context.Context, addr netip.AddrPort) error {
 	n := j.node
 	if n.reachability.advertisesLoopbackTo(addr) {
-		v := &checkResult{DialBackError: DialBackError{Addr: n.address(), Cause: errLoopback}}
+		v := &checkResult{Addr: n.address(), Cause: errLoopback}
 		return n.reachability.applyFirstReport(ctx, &proberReport{checkResult: v, at: addr})
 	}
 	if n.reachability.whyNoLeaf() != nil {

@@ -251,7 +251,7 @@ func (j *joiner) answerQuery(conn *control.Conn, q wire.Query) error {
 	slices.SortFunc(members, func(a, b *roster.Record) int { return cmp.Compare(a.Name, b.Name) })
 	for _, r := range members {
 		if r.Alive() && len(view.Members) < wire.MaxViewEntries {
-			view.Members = append(view.Members, wire.ViewMember{Instance: wire.Instance{Name: r.Name, ID: r.Instance}, Addr: r.Addr})
+			view.Members = append(view.Members, wire.ViewMember{Name: r.Name, ID: r.Instance, Addr: r.Addr})
 		}
 	}
 	n.mu.RLock()

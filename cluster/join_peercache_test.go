@@ -9,7 +9,7 @@ import (
 )
 
 func TestStoredLeavesDoNotCountAgainstTheMemberLimit(t *testing.T) {
-	s := &settings{Config: Config{Name: "s1", DataDir: t.TempDir(), MaxMembers: 4}}
+	s := &settings{Name: "s1", DataDir: t.TempDir(), MaxMembers: 4}
 	addr := netip.MustParseAddrPort("192.0.2.1:7946")
 	peers := []peercache.Peer{{Name: "s2", Addrs: []netip.AddrPort{addr}, Status: peercache.StatusAlive}}
 	for i := range 10 {

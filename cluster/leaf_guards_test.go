@@ -187,7 +187,7 @@ func (s *guardSite) dial(from *Node, to, service string) net.Conn {
 
 // dialPort uses any route if via is empty.
 func (s *guardSite) dialPort(from *Node, via string, to *Node, port uint16) (net.Conn, error) {
-	return from.dialer.Dialer.Dial(s.t.Context(), dial.Request{To: from.record(to.key), Port: port, DialOptions: underlay.DialOptions{Via: via}})
+	return from.dialer.Dialer.Dial(s.t.Context(), dial.Request{To: from.record(to.key), Port: port, Via: via})
 }
 
 func closesSoon(conn net.Conn) bool {

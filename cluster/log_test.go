@@ -72,7 +72,7 @@ func TestLogIsRateLimited(t *testing.T) {
 func TestMemberLogIsRateLimitedPerName(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := &recorder{}
-		n := &Node{logs: logs{memberLog: ratelog.NewLimited(r.logger(slog.LevelInfo), memberLines, logInterval)}}
+		n := &Node{memberLog: ratelog.NewLimited(r.logger(slog.LevelInfo), memberLines, logInterval)}
 		n.view = newView(n)
 		for i := range uint64(100) {
 			n.view.emitLocked(EventJoined, testRecord("mallory", i+1, i, Alive))

@@ -8,7 +8,6 @@ import (
 	"testing"
 
 	"github.com/parley-mesh/parley/cluster/internal/roster"
-	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
@@ -88,7 +87,7 @@ func TestEveryEventIsDeliveredOrCountedAsLost(t *testing.T) {
 	sent, read, lost := 0, 0, 0
 	for round := range 20 {
 		for range 100 + 137*round {
-			n.view.emitLocked(EventConflict, &roster.Record{Metadata: codec.Metadata{Epoch: uint64(sent)}})
+			n.view.emitLocked(EventConflict, &roster.Record{Epoch: uint64(sent)})
 			sent++
 		}
 		for range 61 * round {

@@ -15,7 +15,7 @@ import (
 const maxTooOld = 1024
 
 func tooOldError(r *roster.Record) *wire.TooOldError {
-	return &wire.TooOldError{Instance: wire.Instance{Name: r.Name, ID: r.Instance}}
+	return &wire.TooOldError{Name: r.Name, ID: r.Instance}
 }
 
 // refuseTooOld logs the refusal of an instance once, and unlists the instance if its signed record has already arrived.

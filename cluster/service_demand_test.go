@@ -268,7 +268,7 @@ func TestTagsDisplaceServiceFilter(t *testing.T) {
 		advertiseMany(t, n, 30)
 		advertiseMany(t, eager, 30)
 		var sizes []int
-		for size := 0; size < 2*codec.MaxTagValue; size++ {
+		for size := range 2 * codec.MaxTagValue {
 			tags := map[string]string{"a": strings.Repeat("x", size/2), "b": strings.Repeat("x", size-size/2)}
 			if err := n.SetTags(tags); err != nil {
 				break

@@ -229,12 +229,11 @@ func TestMetadataLimit(t *testing.T) {
 		if err := n.Leave(testContext(t)); err != nil || status(b, "node1") != Left {
 			t.Errorf("Leave with full metadata: got %v and status %s, want nil and left", err, status(b, "node1"))
 		}
-		var name *codec.NameError
 		for _, err := range []error{
 			b.Advertise("no spaces", ":1"), b.Advertise("mail", ":0"), b.Advertise("mail", "host"),
 			b.Advertise("mail", "tcp://host:1"), b.SetTags(map[string]string{"": "x"}), b.SetTags(map[string]string{"parley/services": "x"}),
 		} {
-			if !errors.As(err, &name) {
+			if _, ok := errors.AsType[*codec.NameError](err); !ok {
 				t.Errorf("got %v, want a NameError", err)
 			}
 		}

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"math"
 	"reflect"
+	"slices"
 	"strings"
 	"testing"
 
@@ -207,10 +208,8 @@ func hasOverflowingTime(v any) bool {
 	case interface{ Unix() int64 }:
 		return v.Unix() > math.MaxInt64/2 || v.Unix() < math.MinInt64/2
 	case []any:
-		for _, element := range v {
-			if hasOverflowingTime(element) {
-				return true
-			}
+		if slices.ContainsFunc(v, hasOverflowingTime) {
+			return true
 		}
 	case map[string]any:
 		for _, element := range v {

@@ -38,7 +38,7 @@ func (o *Outbox) groupCounts() (groups []counts.Group) {
 		if !codec.IsGroup(name) || codec.ValidGroup(name) != nil { // a damaged key can contain any name
 			continue
 		}
-		g := counts.Group{Name: name, Jobs: counts.Jobs{Waiting: n.Waiting - n.Running, Delayed: n.Delayed, Running: n.Running, Dead: n.Dead}}
+		g := counts.Group{Name: name, Waiting: n.Waiting - n.Running, Delayed: n.Delayed, Running: n.Running, Dead: n.Dead}
 		q := o.queues[name]
 		if q != nil && q.running {
 			g.LastUsed = time.Now()

@@ -105,9 +105,8 @@ func (e *Entry) state() JobState {
 }
 
 func (e *jobResult) job(id ID) Job {
-	j := Job{State: JobDone, Entry: Entry{
-		ID: id, Topic: e.topic, Put: e.put, When: e.when, Attempts: int(e.failures), MaybeHandled: e.maybeHandled, WantsResult: e.wantsResult,
-	}}
+	j := Job{State: JobDone,
+		ID: id, Topic: e.topic, Put: e.put, When: e.when, Attempts: int(e.failures), MaybeHandled: e.maybeHandled, WantsResult: e.wantsResult}
 	switch e.fate {
 	case fateRemoved:
 		j.State = JobCancelled

@@ -259,7 +259,7 @@ func inferJob(tx kv.Tx, id ID) (Job, error) {
 	if !codec.IsGroup(id.Node) && id.Seq > st.acked { // never acknowledged, so it was lost to damage
 		return Job{}, ErrNotFound
 	}
-	return Job{Entry: Entry{ID: id, MaybeHandled: true}, State: JobDone}, nil
+	return Job{ID: id, MaybeHandled: true, State: JobDone}, nil
 }
 
 // traceSeq tracks the sequence numbers that are not issued as IDs, because their messages have separate job IDs. The

@@ -12,7 +12,7 @@ func TestDeferredJobCountsAsRunningOnlyAfterDeferTime(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := &pool{bound: make(map[uint64]*task), retries: map[uint64]*retry{2: {deferred: true}, 3: {}}}
 		for seq := uint64(1); seq <= 3; seq++ {
-			p.bound[seq] = &task{pool: p, dueMessage: dueMessage{seq: seq}, since: time.Now()}
+			p.bound[seq] = &task{pool: p, seq: seq, since: time.Now()}
 		}
 		q := &queue{pool: p}
 		if got := q.countRunningLocked(); got != 2 {

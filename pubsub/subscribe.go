@@ -124,7 +124,7 @@ type Subscription struct {
 // Errors: [ErrInvalid], [ErrQuota], [ErrClosed], and *codec.LimitError if tags leave no space in the node's
 // metadata.
 func (t *Topics) Subscribe(pattern string, h Handler, options ...SubscribeOption) (*Subscription, error) {
-	s := &Subscription{t: t, selector: selector{pattern: pattern}, handler: h, parallel: 1,
+	s := &Subscription{t: t, pattern: pattern, handler: h, parallel: 1,
 		done: make(chan struct{}), wakeUp: make(chan struct{}, 1)}
 	for _, o := range options {
 		o(s)

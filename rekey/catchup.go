@@ -199,7 +199,7 @@ func (k *Keys) candidates(own answer, votes []answer) []*candidate {
 	of := func(key []byte) *candidate {
 		c := all[string(key)]
 		if c == nil {
-			c = &candidate{version: version{Key: key}, followers: -1}
+			c = &candidate{Key: key, followers: -1}
 			all[string(key)] = c
 		}
 		return c

@@ -115,7 +115,7 @@ func (t *names) NewDialer(url string, sock mangos.Socket) (mangos.TranDialer, er
 	if err != nil {
 		return nil, err
 	}
-	return &namesDialer{options: options{sock: sock, names: t}, url: url, node: node, name: name}, nil
+	return &namesDialer{sock: sock, names: t, url: url, node: node, name: name}, nil
 }
 
 func (t *names) NewListener(url string, sock mangos.Socket) (mangos.TranListener, error) {

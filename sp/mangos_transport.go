@@ -64,7 +64,7 @@ func (t tran) NewDialer(addr string, sock mangos.Socket) (mangos.TranDialer, err
 	if err != nil {
 		return nil, err
 	}
-	return &mangosDialer{options: options{sock: sock, secure: t.secure}, hostport: hostport}, nil
+	return &mangosDialer{sock: sock, secure: t.secure, hostport: hostport}, nil
 }
 
 func (t tran) NewListener(addr string, sock mangos.Socket) (mangos.TranListener, error) {

@@ -10,6 +10,7 @@ import (
 	"log/slog"
 	"net"
 	"reflect"
+	"slices"
 	"testing"
 	"time"
 
@@ -90,10 +91,8 @@ func FuzzReceive(f *testing.F) {
 				len(env.Body) > 100 || protocol.IsReserved(env.Topic) {
 				t.Errorf("%s: the handler got the invalid message %+v", endpoint, env)
 			}
-			for _, kind := range kinds {
-				if handled.Kind == kind {
-					return
-				}
+			if slices.Contains(kinds, handled.Kind) {
+				return
 			}
 			t.Errorf("%s: the handler got a message of the wrong kind %v", endpoint, handled.Kind)
 		}

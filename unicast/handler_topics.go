@@ -108,11 +108,12 @@ func (m *Messenger) topicHint(err error, kind string, in *sp.Inbound) string {
 	if i := slices.Index(near, suggest.Word(miss.topic, near)); i > 0 {
 		near[0], near[i] = near[i], near[0]
 	}
-	hint := fmt.Sprintf("; "+wiretext.DidYouMean+"%q", near[0])
+	var hint strings.Builder
+	hint.WriteString(fmt.Sprintf("; "+wiretext.DidYouMean+"%q", near[0]))
 	for _, pattern := range near[1:min(len(near), maxNearTopics)] {
-		hint += fmt.Sprintf(" or %q", pattern)
+		hint.WriteString(fmt.Sprintf(" or %q", pattern))
 	}
-	return hint + "?"
+	return hint.String() + "?"
 }
 
 func isNear(topic, pattern string) bool {

@@ -96,7 +96,7 @@ func FuzzStream(f *testing.F) {
 		for i := range whole {
 			whole[i] = byte(i % 7)
 		}
-		for i := uint64(0); i < 3; i++ {
+		for i := range uint64(3) {
 			open := codec.StreamFrame{ID: codec.NewID(7, i), Opener: true, Open: true, ToInstance: 42, Text: "take", Credit: codec.StreamCredit{Limit: minStreamWindow}}
 			if i == 2 {
 				open.Text = "hold"

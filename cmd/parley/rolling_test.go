@@ -72,14 +72,14 @@ var rollingSenders = map[string]func(ctx context.Context, c *admin.Client, next 
 }
 
 func deliverJob(ctx context.Context, c *admin.Client, kind, receiver string, body []byte) error {
-	_, err := c.Deliver(ctx, api.Delivery{Kind: kind, SendOptions: api.SendOptions{Node: receiver, Topic: "job"}, Body: body})
+	_, err := c.Deliver(ctx, api.Delivery{Kind: kind, Node: receiver, Topic: "job", Body: body})
 	return err
 }
 
 // publishCompletely fails if the receipt reports that subscribers may have been missed, which can happen on a starved
 // machine.
 func publishCompletely(ctx context.Context, c *admin.Client, topic string, body []byte) error {
-	r, err := c.Deliver(ctx, api.Delivery{Kind: api.KindPublish, SendOptions: api.SendOptions{Topic: topic}, Body: body})
+	r, err := c.Deliver(ctx, api.Delivery{Kind: api.KindPublish, Topic: topic, Body: body})
 	if p := r.Published; err == nil && !p.Complete {
 		return api.NewFault(api.CodePartial, api.Unknown, fmt.Sprintf("incomplete: %+v", p), nil)
 	}

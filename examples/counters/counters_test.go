@@ -134,7 +134,7 @@ func TestOverlappingChangesLoseNoCount(t *testing.T) {
 // members have exited.
 func (s *shop) change(changes string, gap time.Duration) {
 	var leavers []string
-	for _, change := range strings.Fields(changes) {
+	for change := range strings.FieldsSeq(changes) {
 		if name := change[1:]; change[0] == '+' {
 			s.launch(name)
 		} else {

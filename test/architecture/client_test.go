@@ -17,7 +17,7 @@ func TestClientDoesNotLinkTheNode(t *testing.T) {
 		"github.com/hashicorp/memberlist", "go.nanomsg.org/mangos", "go.etcd.io/bbolt", "github.com/prometheus",
 		module + "/cmd", module + "/cluster", module + "/unicast",
 	}
-	for _, dependency := range strings.Fields(string(out)) {
+	for dependency := range strings.FieldsSeq(string(out)) {
 		for _, prefix := range forbidden {
 			if strings.HasPrefix(dependency, prefix) {
 				t.Errorf("package client depends on %s", dependency)

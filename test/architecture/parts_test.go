@@ -68,7 +68,7 @@ func TestPartsOfCluster(t *testing.T) {
 		if found[part] == nil {
 			t.Errorf("cluster.Node has no part %s; remove it from partUses", part)
 		}
-		for _, other := range strings.Fields(listed) {
+		for other := range strings.FieldsSeq(listed) {
 			if _, uses := found[part][other]; !uses {
 				t.Errorf("%s no longer uses %s; remove that from partUses", part, other)
 			}

@@ -14,6 +14,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"log/slog"
+	"maps"
 	"math/big"
 	"net"
 	"os"
@@ -188,9 +189,7 @@ func (c *lineCounter) snapshot() map[string]int {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	lines := make(map[string]int, len(c.lines))
-	for what, n := range c.lines {
-		lines[what] = n
-	}
+	maps.Copy(lines, c.lines)
 	return lines
 }
 

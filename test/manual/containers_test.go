@@ -43,7 +43,7 @@ func TestContainerGuideSectionsAreRun(t *testing.T) {
 		text += readPage(t, "test/manual/"+filepath.ToSlash(script))
 	}
 	followed := append(captures(t, `(?m)^follow "(.*)"$`, text), "Kubernetes") // see TestKubernetesCommands
-	for _, section := range strings.Split(readPage(t, containerGuide), "\n##") {
+	for section := range strings.SplitSeq(readPage(t, containerGuide), "\n##") {
 		title, body, _ := strings.Cut(strings.TrimLeft(section, "# "), "\n")
 		if len(stepsOf(containerGuide, body)) > 0 && !slices.Contains(followed, title) {
 			t.Errorf("no script in test/manual/compose runs the section %q", title)

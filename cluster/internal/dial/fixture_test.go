@@ -118,7 +118,7 @@ func (c *testCluster) start(md codec.Metadata, host *simnet.Host, advertise neti
 	n.dialer = New(Config{Cluster: n, Log: ratelog.New(log), LeafDirect: true})
 	transport, err := mlnet.Listen(netip.AddrPortFrom(netip.IPv6Unspecified(), gossipPort), mlnet.Config{
 		Name: n.record.Key, Label: "test", Advertise: n.record.Addr, Network: host.Start(), Log: log,
-		Security:      mlnet.Security{Identity: id, Keys: func() mlnet.Ring { return mlnet.Ring{key} }},
+		Identity: id, Keys: func() mlnet.Ring { return mlnet.Ring{key} },
 		StreamTimeout: 10 * time.Second,
 		ProbeGrace:    func() time.Duration { return 0 },
 		OnReject:      func(net.Addr, error) {},

@@ -38,7 +38,7 @@ type Owned struct {
 
 // NewOwned returns an empty map. The caller must call Maintain regularly.
 func NewOwned(config Config, self Owner, roster Roster) *Owned {
-	m := &Owned{roster: roster, own: &section{claim: claim{Owner: self}, state: present}}
+	m := &Owned{roster: roster, own: &section{Owner: self, state: present}}
 	m.config = config
 	m.sections = map[uint64]*section{self.Instance: m.own}
 	return m

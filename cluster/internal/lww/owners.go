@@ -50,7 +50,7 @@ func (m *Owned) sectionForLocked(owner Owner) *section {
 		m.becomeAbsentLocked(old)
 	}
 	m.lastID++
-	s := &section{claim: claim{Owner: owner}, id: m.lastID, state: awaited, since: m.config.Uptime()}
+	s := &section{Owner: owner, id: m.lastID, state: awaited, since: m.config.Uptime()}
 	m.sections[owner.Instance] = s
 	return s
 }

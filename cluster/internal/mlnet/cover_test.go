@@ -24,7 +24,7 @@ func withObserver(t *testing.T, test func(t *testing.T, observer *Transport, hom
 		n := simnet.New(1)
 		home := n.Start(homeAt.Addr())
 		defer home.Kill()
-		test(t, &Transport{Config: Config{Security: certified(t), Observer: true, Network: n.Start(homeAt.Addr().Next())}}, home)
+		test(t, &Transport{Security: certified(t), Observer: true, Network: n.Start(homeAt.Addr().Next())}, home)
 	})
 }
 

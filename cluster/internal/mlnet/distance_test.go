@@ -15,7 +15,7 @@ import (
 func TestLateAckCarriesNumberOfWaitingProbe(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		far, other := netip.MustParseAddrPort("127.0.0.2:7946"), netip.MustParseAddrPort("127.0.0.3:7946")
-		tr := &Transport{Config: Config{AckTimeout: 500 * time.Millisecond}, ctx: t.Context()}
+		tr := &Transport{AckTimeout: 500 * time.Millisecond, ctx: t.Context()}
 		d := &tr.distances
 		d.byKey = make(map[string]*distance)
 		ping := func(number uint32) []byte { return wire.Message(wire.KindPing, "Node", "far", "SeqNo", number) }

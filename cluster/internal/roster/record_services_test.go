@@ -132,11 +132,10 @@ func TestServicesAreOfferedOnlyAtAllowedHostsAndWhileTheyMayExist(t *testing.T) 
 }
 
 func TestSelectorMatchesWhatTheSignedMetadataMayHave(t *testing.T) {
-	full := &Record{Metadata: codec.Metadata{
+	full := &Record{
 		Name: "full", Tags: map[string]string{"role": "web", "empty": ""}, Services: map[string]string{"one": ":1"},
-		Revision: 1, Filter: filterOf("two"), States: filterOf("three"),
-	}}
-	bare := &Record{Metadata: codec.Metadata{Name: "bare"}}
+		Revision: 1, Filter: filterOf("two"), States: filterOf("three")}
+	bare := &Record{Name: "bare"}
 	for selector, want := range map[wire.Selector][2]bool{
 		{Kind: wire.SelectAll}:                    {true, true},
 		{Kind: wire.SelectName, Text: "bare"}:     {false, true},

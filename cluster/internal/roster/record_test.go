@@ -10,7 +10,6 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/parley-mesh/parley/cluster/internal/wire"
-	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/testutil/property"
 )
 
@@ -80,7 +79,7 @@ func TestWithResetsFieldsOfPreviousStatus(t *testing.T) {
 
 func TestOnlyALeafHasAHomeList(t *testing.T) {
 	for isLeaf, want := range map[bool]uint64{true: 7, false: 0} {
-		r := Record{Metadata: codec.Metadata{Leaf: isLeaf}}
+		r := Record{Leaf: isLeaf}
 		if got := r.WithHomeList(wire.HomeList{Number: 7}).HomeList.Number; got != want {
 			t.Errorf("leaf %v: got the list %d, want %d", isLeaf, got, want)
 		}

@@ -136,7 +136,7 @@ func (m *tableMachine) check(t *rapid.T) {
 	}
 	for i, name := range instanceNames {
 		member := testRecord(name, uint64(i+1), 1, Alive)
-		leaf := &Record{Metadata: codec.Metadata{Name: name, Leaf: true}}
+		leaf := &Record{Name: name, Leaf: true}
 		got := facts{
 			record: table.Get(member.Key), hasLeft: table.HasLeft(member.Key), hasAddress: table.HasAddress(member.Key, member.Addr),
 			mayHold: table.MayHold(member.Key), mayList: table.HasCapacityFor(member), mayListLeaf: table.HasCapacityFor(leaf),

@@ -45,7 +45,7 @@ func Parse(text string, defaultPort int) (Seed, error) {
 	case s.Kind == discover.Exec && (strings.TrimSpace(s.Arg) == "" || strings.HasPrefix(s.Arg, "//")):
 		return Seed{}, errors.New("needs a command that prints addresses, as in exec:./list-nodes")
 	}
-	return Seed{Text: text, HostPort: HostPort{Port: defaultPort}, Source: s}, nil
+	return Seed{Text: text, Port: defaultPort, Source: s}, nil
 }
 
 func (s Seed) hosts(ctx context.Context, finder discover.Finder, skipped func(error)) (hosts []HostPort, err error) {

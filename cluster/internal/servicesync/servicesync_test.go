@@ -39,7 +39,7 @@ func FuzzAnswer(f *testing.F) {
 		}
 		fuzzing.Add(f, b)
 	}
-	owner := &roster.Record{Metadata: codec.Metadata{Instance: 7, Revision: 9}}
+	owner := &roster.Record{Instance: 7, Revision: 9}
 	owner.Fetched, _ = owner.Fetched.With(5, all[:100]...)
 	f.Fuzz(func(t *testing.T, b []byte) {
 		var set roster.Services

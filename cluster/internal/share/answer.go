@@ -30,7 +30,7 @@ type response struct {
 	nextSlice func() []byte // nil if there are no slices
 }
 
-func refusal(status byte) response { return response{Tell: wire.Tell{Status: status}} }
+func refusal(status byte) response { return response{Status: status} }
 
 // answer queues the response to an Ask. sh is nil if this node does not share the state.
 func (c *channel) answer(sh *Shared, ask wire.Ask) {

@@ -16,7 +16,7 @@ var (
 	someTell    = Tell{Status: TellSynced, Digest: 4, Lacking: []byte("l")}
 	someDigests = Digests{From: Instance{Name: "n", ID: 5}, Purpose: Reply, States: []Digest{{ID: 0x66, Sum: 7}}}
 	someTallies = Digests{From: Instance{Name: "n", ID: 5}, Tallies: []Tally{{ID: 0x66, Counts: []Count{{Origin: 8, Number: 9}}}}}
-	someBatch   = Batch{State: "f", Origin: 1, Span: 2, Numbers: Numbers{From: 3, To: 7}, Changes: [][]byte{[]byte("ab"), {}}}
+	someBatch   = Batch{State: "f", Origin: 1, Span: 2, From: 3, To: 7, Changes: [][]byte{[]byte("ab"), {}}}
 	somePart    = Part{State: "f", More: true, Bytes: []byte("p")}
 	someTerms   = Terms{Kind: "k", Counts: []Count{{Origin: 1, Number: 2, Age: 3 * time.Millisecond}}}
 )

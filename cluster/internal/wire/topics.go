@@ -116,10 +116,10 @@ func (f Find) Append(b []byte) []byte {
 
 func ParseFind(b []byte) (Find, error) {
 	r := &reader{b: b}
-	f := Find{Number: r.number(8)}
-	f.Timeout = r.millis()
-	f.Undeclared = r.number(1) == 1
-	f.Patterns = r.topicPatterns(wiring.MaxDeclaredPatterns)
+	f := Find{Number: r.number(8),
+		Timeout:    r.millis(),
+		Undeclared: r.number(1) == 1,
+		Patterns:   r.topicPatterns(wiring.MaxDeclaredPatterns)}
 	return result(r, f)
 }
 

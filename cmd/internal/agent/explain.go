@@ -42,8 +42,7 @@ func fault(ctx context.Context, own sender, op string, to api.SendOptions, err e
 }
 
 func outcomeOf(err error) string {
-	var ue *unicast.Error
-	if errors.As(err, &ue) {
+	if ue, ok := errors.AsType[*unicast.Error](err); ok {
 		return ue.Outcome.String()
 	}
 	return api.NotDelivered

@@ -108,8 +108,7 @@ func adviseUnknown(to api.SendOptions) api.Advice {
 }
 
 func unprovenReason(err error) string {
-	var lookup *cluster.LookupError
-	if errors.As(err, &lookup) {
+	if lookup, ok := errors.AsType[*cluster.LookupError](err); ok {
 		return lookup.Reason()
 	}
 	return err.Error()

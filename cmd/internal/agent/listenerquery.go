@@ -72,13 +72,14 @@ func (a *Agent) answerQuery(ctx context.Context, from string, body []byte) ([]by
 	if kind == api.KindPush || kind == api.KindOutbox { // count the miss here, because the mailbox will not see these messages under their topic
 		a.parts.Status.NoListener(from, topic)
 	}
-	reply := "no"
+	var reply strings.Builder
+	reply.WriteString("no")
 	for _, near := range missing.Near {
 		if a.Mail.Allows(ctx, kind, near) {
-			reply += "\x00" + near
+			reply.WriteString("\x00" + near)
 		}
 	}
-	return []byte(reply), nil
+	return []byte(reply.String()), nil
 }
 
 func parseQueryReply(topic string, reply []byte) *hub.NoListenerError {

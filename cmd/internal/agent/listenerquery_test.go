@@ -77,7 +77,7 @@ func TestEmbeddingPeer(t *testing.T) {
 	if !errors.Is(err, unicast.ErrNoListener) || !strings.Contains(err.Error(), "did you mean orders.new?") {
 		t.Errorf("accepted send with a typo: got %v, want ErrNoListener with a suggestion", err)
 	}
-	if _, err := a.Deliver(t.Context(), api.Delivery{Kind: api.KindPush, SendOptions: api.SendOptions{Node: "service", Topic: "t", Wait: true}}); err != nil {
+	if _, err := a.Deliver(t.Context(), api.Delivery{Kind: api.KindPush, Node: "service", Topic: "t", Wait: true}); err != nil {
 		t.Fatal(err)
 	}
 	if topic := testwait.Receive(t, "the push", pushed); topic != "t" {

@@ -114,8 +114,7 @@ func explainBox(ctx context.Context, id string, err error) (code api.Code, why s
 }
 
 func atPath(err error) string {
-	var store *outbox.StoreError
-	if errors.As(err, &store) {
+	if store, ok := errors.AsType[*outbox.StoreError](err); ok {
 		return " at " + store.Path
 	}
 	return ""

@@ -35,7 +35,7 @@ func (f *configFile) start(t *testing.T) *Agent {
 }
 
 func handlerOf(topic, line string, worker bool) runner.Spec {
-	return runner.Spec{Scope: runner.Scope{Topics: []string{topic}}, Command: runner.Command{Line: line, Worker: worker, Parallel: 1}}
+	return runner.Spec{Topics: []string{topic}, Line: line, Worker: worker, Parallel: 1}
 }
 
 func ask(t *testing.T, a *Agent, topic string) string {

@@ -40,7 +40,7 @@ func TestTemporaryNodeKnowsAMemberThatLeftBeforeItJoined(t *testing.T) {
 	}
 	sender := dial()
 	defer sender.Close(ctx)
-	_, err = sender.Deliver(ctx, api.Delivery{Kind: api.KindSend, SendOptions: api.SendOptions{Node: "gone", Topic: api.DefaultTopic}})
+	_, err = sender.Deliver(ctx, api.Delivery{Kind: api.KindSend, Node: "gone", Topic: api.DefaultTopic})
 	if !errors.Is(err, cluster.ErrLeft) {
 		t.Errorf("send: got %v, want ErrLeft", err)
 	}

@@ -61,12 +61,10 @@ func report(c *command.Console, err error) int {
 	if !errors.As(err, new(silentError)) {
 		c.PrintError(command.Redact(display.Line(err.Error())))
 	}
-	var sig *command.SignalError
-	if errors.As(err, &sig) {
+	if sig, ok := errors.AsType[*command.SignalError](err); ok {
 		return sig.ExitCode()
 	}
-	var f *api.Fault
-	if errors.As(err, &f) {
+	if f, ok := errors.AsType[*api.Fault](err); ok {
 		return f.Exit
 	}
 	return 1

@@ -2,6 +2,7 @@ package cli
 
 import (
 	"context"
+	"strings"
 
 	"github.com/parley-mesh/parley/cmd/internal/ca/authority"
 	"github.com/parley-mesh/parley/cmd/internal/cli/command"
@@ -37,7 +38,8 @@ func (o *caSyncOptions) Run(ctx context.Context, c *command.Invocation) error {
 }
 
 func (o *editorOptions) syncCommand(c *command.Invocation) string {
-	line := "parley ca sync"
+	var line strings.Builder
+	line.WriteString("parley ca sync")
 	flags := []string{"ca", "agent", "socket", "join", "identity"}
 	if c.Settings()["context"].From == command.FromFlag {
 		flags = []string{"ca", "context"} // settings from a context also appear as flags, and must not be repeated
@@ -48,10 +50,10 @@ func (o *editorOptions) syncCommand(c *command.Invocation) string {
 			continue
 		}
 		for _, value := range setting.Values {
-			line += " --" + flag + " " + display.Word(value)
+			line.WriteString(" --" + flag + " " + display.Word(value))
 		}
 	}
-	return line
+	return line.String()
 }
 
 // printedPolicy is the JSON output of "ca policy".

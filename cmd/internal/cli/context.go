@@ -90,8 +90,8 @@ func (o *contextAddOptions) Run(ctx context.Context, c *command.Invocation) erro
 	if err != nil {
 		return err
 	}
-	credentials := command.GossipOptions{Profile: o.saved.Profile, Identity: o.saved.Identity, Cluster: o.saved.Cluster, KeyFile: o.saved.KeyFile}
-	credentials.DialOptions = o.dial
+	credentials := command.GossipOptions{Profile: o.saved.Profile, Identity: o.saved.Identity, Cluster: o.saved.Cluster, KeyFile: o.saved.KeyFile,
+		DialOptions: o.dial}
 	if credentials.KeyFile != "" {
 		credentials.KeyFileFrom = command.FromFlag
 	}
@@ -253,7 +253,7 @@ func (o *contextAddOptions) openCredentials(ctx context.Context, c *command.Invo
 	if err != nil || m.security == nil || !friend.Of(m.security.Identity).Charter.State().Exists() {
 		return err
 	}
-	way := clusterOptions{JoinOptions: command.JoinOptions{Join: o.saved.Join, GossipOptions: credentials}}
+	way := clusterOptions{Join: o.saved.Join, GossipOptions: credentials}
 	joined, err := way.dial(ctx, c)
 	if err != nil {
 		c.Notice("warning: %s", display.Line(err.Error()))

@@ -27,7 +27,7 @@ func TestProgressLine(t *testing.T) {
 		} {
 			time.Sleep(5 * time.Second)
 			terminal.Reset()
-			line.update(files.Progress{Node: "b", Nodes: 1, Report: files.Report{Step: step.step, Bytes: step.kib << 10}, Idle: step.idle})
+			line.update(files.Progress{Node: "b", Nodes: 1, Step: step.step, Bytes: step.kib << 10, Idle: step.idle})
 			if got := strings.TrimSpace(terminal.String()); got != step.want {
 				t.Errorf("the line is %q, want %q", got, step.want)
 			}

@@ -23,7 +23,7 @@ func TestOnlyCommandsGetShortIDs(t *testing.T) {
 		{"go", m.goClient().deliver, unique},
 	} {
 		for _, receiver := range []string{c.name, "@" + c.name} {
-			d := api.Delivery{Kind: api.KindOutbox, SendOptions: api.SendOptions{Node: receiver, Topic: "t"}, Body: []byte("x")}
+			d := api.Delivery{Kind: api.KindOutbox, Node: receiver, Topic: "t", Body: []byte("x")}
 			got := c.deliver(m.ctx, d, testwait.Limit)
 			var id string
 			for e := range m.agents["a"].OutboxList(m.ctx, receiver, false) {

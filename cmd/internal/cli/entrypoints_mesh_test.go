@@ -112,7 +112,7 @@ func (m *mesh) startAgent(name string, flags ...string) (info api.Info) {
 }
 
 func (m *mesh) hasSubscriber(topic string) bool {
-	r, _ := m.agents["a"].Deliver(m.ctx, api.Delivery{Kind: api.KindPublish, SendOptions: api.SendOptions{Topic: topic}})
+	r, _ := m.agents["a"].Deliver(m.ctx, api.Delivery{Kind: api.KindPublish, Topic: topic})
 	return r.Published.Nodes == 1
 }
 

@@ -27,7 +27,7 @@ var jobID = regexp.MustCompile(`/\d{19}$`)
 func checkRawOptions(t *testing.T, m *mesh, entryPoint string, send rawFunc) {
 	for _, c := range apitest.OptionCases(t) {
 		t.Run(c.Kind+" with "+c.Name+"/"+entryPoint, func(t *testing.T) {
-			d := api.Delivery{Kind: c.Kind, SendOptions: api.SendOptions{Node: c.Node, Topic: "job"}, Body: []byte(t.Name())}
+			d := api.Delivery{Kind: c.Kind, Node: c.Node, Topic: "job", Body: []byte(t.Name())}
 			r := send(c, d)
 			got := apitest.Accepted
 			switch {

@@ -215,14 +215,15 @@ func seedCell(s api.Seed) cell {
 }
 
 func listenersText(info api.Info) string {
-	text := strconv.Itoa(info.Listeners)
+	var text strings.Builder
+	text.WriteString(strconv.Itoa(info.Listeners))
 	if len(info.Topics) > 0 {
-		text += ", for"
+		text.WriteString(", for")
 	}
 	for _, topic := range info.Topics {
-		text += " " + display.Word(topic)
+		text.WriteString(" " + display.Word(topic))
 	}
-	return text
+	return text.String()
 }
 
 // The ports of remote nodes have no address.

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"strings"
 	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/handler/runner"
@@ -13,30 +14,31 @@ func handlerCell(h api.Handler) cell {
 		name = quote(h.Command)
 	}
 	scope := runner.Scope{Topics: h.Topics, Groups: h.Groups, Subscribes: h.Subscribes}
-	text := sprintf("%s for %s, %d of %s ready", name, scope, h.Ready, counted(h.Parallel, "slot"))
+	var text strings.Builder
+	text.WriteString(sprintf("%s for %s, %d of %s ready", name, scope, h.Ready, counted(h.Parallel, "slot")))
 	for _, part := range []struct {
 		n    int
 		what string
 	}{{h.Starting, "starting"}, {h.Outdated, "to be replaced"}, {h.Running, "running"}, {h.Waiting, "waiting"}} {
 		if part.n > 0 {
-			text += sprintf(", %d %s", part.n, part.what)
+			text.WriteString(sprintf(", %d %s", part.n, part.what))
 		}
 	}
 	switch failing := h.FailedInARow + h.NotNowInARow; {
 	case !h.FrozenSince.IsZero():
-		return cell{sprintf("%s; frozen for %s: its process is suspended or blocked", text, short(time.Since(h.FrozenSince))), red}
+		return cell{sprintf("%s; frozen for %s: its process is suspended or blocked", text.String(), short(time.Since(h.FrozenSince))), red}
 	case h.Error != "" && time.Now().Before(h.Retry):
-		return cell{sprintf("%s; next attempt in %s: %s", text, short(time.Until(h.Retry)), h.Error), red}
+		return cell{sprintf("%s; next attempt in %s: %s", text.String(), short(time.Until(h.Retry)), h.Error), red}
 	case h.Down:
-		return cell{sprintf("%s; it cannot run: %s", text, h.Error), red}
+		return cell{sprintf("%s; it cannot run: %s", text.String(), h.Error), red}
 	case h.Full:
-		return cell{text + "; its queue is full", yellow}
+		return cell{text.String() + "; its queue is full", yellow}
 	case failing > 0:
-		return cell{sprintf("%s; %s in a row not handled, last error: %s", text, counted(failing, "message"), h.LastFailure), yellow}
+		return cell{sprintf("%s; %s in a row not handled, last error: %s", text.String(), counted(failing, "message"), h.LastFailure), yellow}
 	case h.Error != "":
-		return cell{sprintf("%s; %s, last error: %s", text, counted(h.Failures, "restart"), h.Error), yellow}
+		return cell{sprintf("%s; %s, last error: %s", text.String(), counted(h.Failures, "restart"), h.Error), yellow}
 	}
-	return cell{text, plain}
+	return cell{text.String(), plain}
 }
 
 func eventHandlerCell(h api.EventHandler) cell {

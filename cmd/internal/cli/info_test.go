@@ -21,7 +21,7 @@ func TestInfoOfAnotherNode(t *testing.T) {
 		DeadLetters: 2,
 	}
 	var text strings.Builder
-	for _, row := range nodeRows(nodeInfo{Name: "node2", Answer: status.Answer{Report: report}}) {
+	for _, row := range nodeRows(nodeInfo{Name: "node2", Report: report}) {
 		text.WriteString(row[0].text + ": " + row[1].text + "\n")
 	}
 	for _, want := range []string{

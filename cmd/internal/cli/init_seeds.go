@@ -27,22 +27,23 @@ func (o *initOptions) checkSeedsAreNew(ctx context.Context, c *command.Invocatio
 	if hasCA {
 		problem = "the CA in " + dir + " has no cluster"
 	}
-	advice := sprintf("restore the backup of that cluster's CA as %s, and repeat this command", dir)
+	var advice strings.Builder
+	advice.WriteString(sprintf("restore the backup of that cluster's CA as %s, and repeat this command", dir))
 	for _, user := range statedir.Users() {
 		if other := user.Authority(); authority.HasCharter(other) {
-			advice += sprintf(` (to use the CA in %s instead, add "--ca %s")`, other, shellWord(other))
+			advice.WriteString(sprintf(` (to use the CA in %s instead, add "--ca %s")`, other, shellWord(other)))
 		}
 	}
 	err := o.probeSeeds(ctx, c, dir)
 	switch {
 	case errors.As(err, new(*cluster.CertificateError)):
 		return refused(err, "nothing was created: --join %s leads to an existing cluster, but %s. To rebuild %s in that cluster, %s. For a separate cluster, omit --join",
-			strings.Join(o.join, ","), problem, o.name, advice)
+			strings.Join(o.join, ","), problem, o.name, advice.String())
 	case ctx.Err() != nil:
 		return err
 	case err != nil && !hasCA: // never advise deleting a CA that this command did not create
 		c.Notice("warning: no --join seed responded and %s, so this creates a new cluster. To rebuild %s in an existing cluster instead, delete %s and %s, %s",
-			problem, o.name, o.Identity, dir, advice)
+			problem, o.name, o.Identity, dir, advice.String())
 	}
 	return nil
 }

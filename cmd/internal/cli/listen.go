@@ -102,7 +102,7 @@ func (o *listenOptions) Flags(f *command.Flags) {
 }
 
 func (o *listenOptions) enteredGroups(ctx context.Context, c *command.Invocation) []string {
-	cluster := clusterOptions{localOptions: localOptions{AgentOptions: o.AgentOptions}}
+	cluster := clusterOptions{AgentOptions: o.AgentOptions}
 	return cluster.fromMembers(ctx, c, func(m api.Member) (all []string) {
 		m.Tags = nil // tag groups cannot be entered
 		for _, group := range groupsOf(m) {

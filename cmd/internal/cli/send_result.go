@@ -23,8 +23,8 @@ type sent struct {
 }
 
 func sentOf(d api.Delivery, r api.Result, took time.Duration) sent {
-	s := sent{Size: len(d.Body)}
-	s.Sent = api.Sent{Node: cmp.Or(r.Member, d.Node), Topic: d.Topic, Bytes: len(d.Body), Outcome: d.Outcome(), Millis: millis(took)}
+	s := sent{Size: len(d.Body),
+		Sent: api.Sent{Node: cmp.Or(r.Member, d.Node), Topic: d.Topic, Bytes: len(d.Body), Outcome: d.Outcome(), Millis: millis(took)}}
 	switch d.Kind {
 	case api.KindSend:
 		s.Group = d.Group()

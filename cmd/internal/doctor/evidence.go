@@ -115,7 +115,7 @@ func (e *evidence) index() {
 			l := &from.Links[i]
 			to := e.byName[l.Peer]
 			if to == nil && observer && !l.Failed.IsZero() { // a temporary node joined too late to see the failure, so add the member
-				to = &node{Member: cluster.Member{Name: l.Peer, Addr: l.Addr, Instance: l.Instance, Leaf: l.Leaf, Status: cluster.Failed, Since: e.local(from, l.Failed)}}
+				to = &node{Name: l.Peer, Addr: l.Addr, Instance: l.Instance, Leaf: l.Leaf, Status: cluster.Failed, Since: e.local(from, l.Failed)}
 				e.byName[to.Name], e.nodes = to, append(e.nodes, to)
 			}
 			if to != nil && to != from && to.Instance == l.Instance && to.Status != cluster.Left {

@@ -65,8 +65,8 @@ func (x *Examiner) renew(ctx context.Context, q Query) (waits []chan struct{}) {
 			e.done = make(chan struct{})
 			chosen := m.Name == q.Node || m.Name == x.node.Name()
 			due = append(due, query{
-				Query: status.Query{Fresh: !q.Live, DialBack: chosen || !m.Leaf || !manyLeaves},
-				node:  m, entry: e, waitLonger: chosen && m.Leaf, optional: i >= len(required),
+				Fresh: !q.Live, DialBack: chosen || !m.Leaf || !manyLeaves,
+				node: m, entry: e, waitLonger: chosen && m.Leaf, optional: i >= len(required),
 			})
 		}
 		waits = append(waits, e.done)

@@ -18,10 +18,10 @@ import (
 
 func TestViewSummarizesALargeFleet(t *testing.T) {
 	e := &evidence{now: time.Now(), self: "server"}
-	e.nodes = append(e.nodes, &node{Member: cluster.Member{Name: "server", Status: cluster.Alive}, self: true})
+	e.nodes = append(e.nodes, &node{Name: "server", Status: cluster.Alive, self: true})
 	e.nodes[0].Report = new(status.Report)
 	for i := range 10_000 {
-		n := &node{Member: cluster.Member{Name: fmt.Sprint("dev-", i), Addr: "10.0.0.1:7946", Status: cluster.Alive, Leaf: true}}
+		n := &node{Name: fmt.Sprint("dev-", i), Addr: "10.0.0.1:7946", Status: cluster.Alive, Leaf: true}
 		switch {
 		case i == 9_999:
 			n.Report = &status.Report{DeadLetters: 1}
@@ -114,7 +114,7 @@ func fleetOfWorkers(t *testing.T) *evidence {
 	interleaveGroups(leaves, e.groups)
 	server := cluster.Member{Name: e.self, Status: cluster.Alive, Since: e.now}
 	for i, m := range slices.Insert(leaves, 0, server) {
-		n := &node{Member: m, self: i == 0, result: result{skipped: i > listedLeaves}}
+		n := &node{Member: m, self: i == 0, skipped: i > listedLeaves}
 		if !n.skipped {
 			n.Report = reports[m.Name]
 		}

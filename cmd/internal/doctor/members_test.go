@@ -56,12 +56,12 @@ func TestForgottenMemberIsNotMissing(t *testing.T) {
 // reported returns evidence in which the examining leaf has a report from each member of some clusters.
 func reported(clusters ...[]string) *evidence {
 	e := &evidence{now: time.Now(), self: "leaf"}
-	e.nodes = []*node{{Member: cluster.Member{Name: "leaf", Status: cluster.Alive, Leaf: true}, self: true}}
+	e.nodes = []*node{{Name: "leaf", Status: cluster.Alive, Leaf: true, self: true}}
 	for _, members := range clusters {
 		for i, member := range members {
 			const most = 64
 			alive := slices.Concat(members[i:], members[:i])
-			n := &node{Member: cluster.Member{Name: member, Addr: member + ":7946", Status: cluster.Alive, Since: e.now.Add(-time.Second)}}
+			n := &node{Name: member, Addr: member + ":7946", Status: cluster.Alive, Since: e.now.Add(-time.Second)}
 			n.Report = &status.Report{Begun: e.now, Membership: status.Membership{Alive: alive[:min(most, len(alive))], Truncated: len(alive) > most}}
 			e.nodes = append(e.nodes, n)
 		}
@@ -166,7 +166,7 @@ func TestIsolationIsOneFinding(t *testing.T) {
 		e.self, e.nodes, a.self = "a", []*node{a}, true
 		a.Membership.Missing = []status.Missing{{Name: "b", Addr: "10.0.0.2:7946"}}
 		if hasFailedPeer {
-			e.nodes = append(e.nodes, &node{Member: cluster.Member{Name: "c", Addr: "10.0.0.3:7946", Status: cluster.Failed}})
+			e.nodes = append(e.nodes, &node{Name: "c", Addr: "10.0.0.3:7946", Status: cluster.Failed})
 		} else {
 			a.Seeds = []status.Seed{{Addr: "10.0.0.2", Error: "no answer"}}
 		}
@@ -186,7 +186,7 @@ func TestAdviceForAbsentIssuers(t *testing.T) {
 		if issuer == "" {
 			a.Membership.Missing = []status.Missing{{Name: "issuer", Addr: "issuer:7946"}}
 		} else {
-			e.nodes = append(e.nodes, &node{Member: cluster.Member{Name: "issuer", Addr: "issuer:7946", Status: issuer}})
+			e.nodes = append(e.nodes, &node{Name: "issuer", Addr: "issuer:7946", Status: issuer})
 		}
 		e.index()
 		return rows(e.view(Query{}))

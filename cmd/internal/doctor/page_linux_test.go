@@ -82,7 +82,7 @@ func pageViews(t *testing.T) map[string]View {
 	e := &evidence{now: time.Now(), self: "node0"}
 	for i := range 600 {
 		rtt := time.Duration(300+i%17*i%23*20) * time.Microsecond << (i % 3 * 4)
-		n := &node{Member: cluster.Member{Name: fmt.Sprint("node", i), Addr: "127.1.0.1:7946", Status: cluster.Failed, Since: e.now}, self: i == 0}
+		n := &node{Name: fmt.Sprint("node", i), Addr: "127.1.0.1:7946", Status: cluster.Failed, Since: e.now, self: i == 0}
 		if i != 77 {
 			n.Status, n.Report, n.trip = cluster.Alive, &status.Report{Version: "v1.4.0"}, cluster.RoundTrip{Last: rtt, Median: rtt}
 		}

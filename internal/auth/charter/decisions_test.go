@@ -241,7 +241,7 @@ func wantEntries(t *rapid.T, got, want []Entry) {
 
 func TestNodesHaveExactlyTheAccessThatTheCADecided(t *testing.T) {
 	checkProperty(t, 50, func(t *rapid.T) {
-		m := &decisionMachine{testCluster: newTestCluster(t), ledger: ledger{revokedNames: make(map[string]bool)}}
+		m := &decisionMachine{testCluster: newTestCluster(t), revokedNames: make(map[string]bool)}
 		m.published = m.editor.State()
 		t.Repeat(map[string]func(*rapid.T){
 			"invite": m.inviteName, "invite again": m.inviteName, "join": m.join, "join again": m.join, "renew": m.renew,

@@ -89,7 +89,7 @@ func (s *stub) serve(ctx context.Context, raw net.Conn) {
 
 func (s *stub) Members() (members []Member) {
 	for _, peer := range s.peers {
-		members = append(members, Member{Contact: Contact{Name: peer.id.Name()}, Alive: true})
+		members = append(members, Member{Name: peer.id.Name(), Alive: true})
 	}
 	return members
 }
@@ -221,7 +221,7 @@ func TestBadIssuerIsSkipped(t *testing.T) {
 	}
 
 	own := node.id.Certificate()
-	check(node.mergeUpdate(update{Bundle: charter.Bundle{NodeCerts: [][]byte{issuedAt(time.Hour)}}}))
+	check(node.mergeUpdate(update{NodeCerts: [][]byte{issuedAt(time.Hour)}}))
 	if !node.id.Certificate().Equal(own) {
 		t.Error("the node uses a certificate that it did not request")
 	}

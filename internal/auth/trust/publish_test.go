@@ -109,7 +109,7 @@ func TestHomesConfirmTenThousandLeavesInBulk(t *testing.T) {
 		const leaves, spread = 10_000, 20 * time.Second
 		for i := range leaves {
 			name := fmt.Sprint("dev-", i)
-			m := Member{Contact: Contact{Name: name, Leaf: true}, Key: name + "~1", Alive: true}
+			m := Member{Name: name, Leaf: true, Key: name + "~1", Alive: true}
 			for j, home := range []*stub{all[i%3], all[(i+1)%3]} {
 				m.Homes = append(m.Homes, home.id.Name())
 				link := home.AddLeaf(Leaf{Key: m.Key, Send: func([]byte) {}})

@@ -33,7 +33,7 @@ func TestOutcomeDependsOnWhetherTheAgentReadTheBody(t *testing.T) {
 	defer c.Close()
 	for node, want := range map[string]string{"reads": api.Unknown, "ends": api.NotDelivered} {
 		for _, body := range []string{"", "x"} {
-			_, err := c.Deliver(t.Context(), api.Delivery{Kind: api.KindSend, SendOptions: api.SendOptions{Node: node}, Body: []byte(body)})
+			_, err := c.Deliver(t.Context(), api.Delivery{Kind: api.KindSend, Node: node, Body: []byte(body)})
 			if f, ok := errors.AsType[*api.Fault](err); !ok || f.Outcome != want {
 				t.Errorf("an agent that %s, body %q: got %v, want %s", node, body, err, want)
 			}

@@ -19,7 +19,7 @@ import (
 var testCapacity = load{calls: 1024, bytes: 16 << 20}
 
 func sendTo(node, topic string) route {
-	return routeOf(&frame.FromClient{Type: api.KindSend, SendOptions: api.SendOptions{Node: node, Topic: topic}})
+	return routeOf(&frame.FromClient{Type: api.KindSend, Node: node, Topic: topic})
 }
 
 // fill acquires calls of one size until the next would have to wait, and returns their number.
@@ -55,7 +55,7 @@ func TestSlowNodeWithManyTopicsLeavesRoomForOthers(t *testing.T) {
 	w := newWindow(testCapacity)
 	for _, kind := range []string{api.KindSend, api.KindRequest, api.KindPush} {
 		for topic := range 2000 {
-			request := frame.FromClient{Type: kind, SendOptions: api.SendOptions{Node: "slow", Topic: strconv.Itoa(topic)}}
+			request := frame.FromClient{Type: kind, Node: "slow", Topic: strconv.Itoa(topic)}
 			w.tryAcquire(routeOf(&request), largestCall)
 		}
 	}

@@ -170,7 +170,7 @@ func (q Query) watcher(id string, deliver func(context.Context, Delivery) (Resul
 		MayBeRunning: func(err error) bool { return err != nil && faultAt("", err).Outcome == Unknown },
 		AwaitEnd: func(ctx context.Context, node string) error {
 			notify(node, protocol.QueryRunning)
-			poll := Delivery{Kind: KindRequest, SendOptions: SendOptions{Node: node, Topic: protocol.TopicQuery, Wait: q.Wait}, Body: []byte(id)}
+			poll := Delivery{Kind: KindRequest, Node: node, Topic: protocol.TopicQuery, Wait: q.Wait, Body: []byte(id)}
 			state, err := queries.AwaitFinished(ctx, q.Timeout, func(ctx context.Context) ([]byte, error) {
 				r, err := deliver(ctx, poll)
 				return r.Reply, err

@@ -25,7 +25,7 @@ func TestCheckClassifiesBroadcastReceipts(t *testing.T) {
 		{"one is down, with alive", Receipt{Members: 1, Unreached: with(CodeNodeFailed)}, true, "", ""},
 		{"a live one is unreached, with alive", Receipt{Members: 1, Unreached: with(CodeNoReply)}, true, CodePartial, "to reach one of them individually"},
 	} {
-		err := Delivery{Kind: KindBroadcast, SendOptions: SendOptions{Alive: c.alive}}.Check(Result{Receipt: c.receipt})
+		err := Delivery{Kind: KindBroadcast, Alive: c.alive}.Check(Result{Receipt: c.receipt})
 		f, failed := errors.AsType[*Fault](err)
 		if failed != (c.code != "") || failed && (f.Code != c.code || f.Receipt == nil || !strings.Contains(f.Message, c.words)) {
 			t.Errorf("%s: got %v, want %q with %q", c.name, err, c.code, c.words)

@@ -181,8 +181,8 @@ func TestAgentFramesAreRead(t *testing.T) {
 
 // Frequent frames use the fast scanner, which does not allocate.
 func TestFrequentFramesAreScanned(t *testing.T) {
-	request := Message(NumberRef(7), api.Delivery{Kind: api.KindRequest, SendOptions: api.SendOptions{Node: "@g", Topic: "t"}, Body: []byte("x")}, time.Minute)
-	publish := Message(Ref{}, api.Delivery{Kind: api.KindPublish, SendOptions: api.SendOptions{Topic: "news"}}, 0)
+	request := Message(NumberRef(7), api.Delivery{Kind: api.KindRequest, Node: "@g", Topic: "t", Body: []byte("x")}, time.Minute)
+	publish := Message(Ref{}, api.Delivery{Kind: api.KindPublish, Topic: "news"}, 0)
 	answer := FromClient{Type: TypeAnswer, Ref: NumberRef(1), Seq: 2, Body: []byte("y")}
 	stream := answer.Append(publish.Append(request.Append(nil)))
 	r := NewReader(readerFunc(func(b []byte) (int, error) { return copy(b, stream), nil }))

@@ -254,8 +254,7 @@ func TestChoose(t *testing.T) {
 	t.Setenv("XDG_RUNTIME_DIR", fakeMachine(t))
 	code := func(path, agent string) api.Code {
 		got, err := Choose(path, agent)
-		var f *api.Fault
-		if errors.As(err, &f) {
+		if f, ok := errors.AsType[*api.Fault](err); ok {
 			return f.Code
 		}
 		return api.Code(filepath.Base(got))

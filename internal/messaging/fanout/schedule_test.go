@@ -37,8 +37,8 @@ var anyScenario = rapid.Custom(func(t *rapid.T) scenario {
 	seconds := func(label string, values ...time.Duration) time.Duration {
 		return rapid.SampledFrom(values).Draw(t, label) * time.Second
 	}
-	s := scenario{nodes: make(map[string]behavior), isWatched: rapid.Bool().Draw(t, "isWatched")}
-	s.Parallel = rapid.IntRange(1, 3).Draw(t, "parallel")
+	s := scenario{nodes: make(map[string]behavior), isWatched: rapid.Bool().Draw(t, "isWatched"),
+		Parallel: rapid.IntRange(1, 3).Draw(t, "parallel")}
 	s.FailFast, s.MeetDeadline = rapid.Bool().Draw(t, "failFast"), rapid.Bool().Draw(t, "meetDeadline")
 	s.Timeout = seconds("timeout", 0, 4)
 	// The fractions of a second keep different kinds of events apart, because simultaneous events have no fixed order.

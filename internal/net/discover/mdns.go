@@ -128,7 +128,7 @@ func (r *Responder) answer(packet []byte, from netip.Addr) []byte {
 	for _, q := range query.Question {
 		if q.Qtype == dns.TypePTR && strings.EqualFold(q.Name, service) {
 			answer, _ := (&dns.Msg{
-				MsgHdr: dns.MsgHdr{Id: query.Id, Response: true, Authoritative: true}, Compress: true,
+				Id: query.Id, Response: true, Authoritative: true, Compress: true,
 				Question: []dns.Question{q}, Answer: r.records[:1], Extra: r.records[1:],
 			}).Pack()
 			return answer

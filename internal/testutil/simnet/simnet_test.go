@@ -344,5 +344,5 @@ func TestLossDependsOnlyOnTheSeedAndPath(t *testing.T) {
 }
 
 func between(from, to netip.Addr) pair {
-	return pair{endpoint{location: location{ip: from}}, endpoint{location: location{ip: to}}}
+	return pair{endpoint{ip: from}, endpoint{ip: to}}
 }

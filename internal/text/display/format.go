@@ -60,10 +60,11 @@ func Clauses(clauses ...string) string {
 	if text := strings.Join(clauses, "; "); strings.Count(text, "; ") <= 1 {
 		return text
 	}
-	text := clauses[0]
+	var text strings.Builder
+	text.WriteString(clauses[0])
 	for _, clause := range clauses[1:] {
 		first, size := utf8.DecodeRuneInString(clause)
-		text += ". " + strings.ToUpper(string(first)) + clause[size:]
+		text.WriteString(". " + strings.ToUpper(string(first)) + clause[size:])
 	}
-	return text
+	return text.String()
 }

@@ -73,8 +73,8 @@ func (tx *Tx) Get(bucket string, key []byte) []byte {
 	if !tx.usable() {
 		return nil
 	}
-	for i := len(tx.layers) - 1; i >= 0; i-- {
-		if v, found := tx.layers[i].buckets[bucket][string(key)]; found {
+	for _, v := range slices.Backward(tx.layers) {
+		if v, found := v.buckets[bucket][string(key)]; found {
 			return bytes.Clone(v)
 		}
 	}

@@ -21,7 +21,7 @@ func TestOnlyFloodsPause(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			gatherers.Add(int32(c.others))
 			defer gatherers.Add(-int32(c.others))
-			w, began := &Writer{queueLimit: queueLimit{limit: c.limit, allowed: c.limit}, accepted: uint64(c.queued)}, time.Now()
+			w, began := &Writer{limit: c.limit, allowed: c.limit, accepted: uint64(c.queued)}, time.Now()
 			w.gather(c.writes)
 			w.gather(c.writes)
 			if got, want := time.Since(began), c.pauses*gatherTime; got != want {

@@ -61,7 +61,7 @@ func ClientTLS(cfg *tls.Config, hostport string) *tls.Config {
 func StartTLS(conn net.Conn, cfg *tls.Config, dialed bool) (*tlsConn, *tls.ConnectionState, error) {
 	detector := &tcp.OverloadDetector{Conn: conn}
 	under := &underTLS{Conn: detector}
-	c := &tlsConn{under: under, hold: hold{closing: make(chan struct{})}}
+	c := &tlsConn{under: under, closing: make(chan struct{})}
 	if dialed {
 		c.Conn = tls.Client(under, cfg)
 	} else {

@@ -103,7 +103,7 @@ type Writer struct {
 
 // NewWriter returns a writer that queues up to limit bytes. raw may be nil.
 func NewWriter(conn net.Conn, raw syscall.RawConn, limit int, stall time.Duration, stats *Counters, ended func(error)) *Writer {
-	w := &Writer{conn: conn, raw: raw, queueLimit: queueLimit{limit: limit, allowed: limit}, stallWatch: stallWatch{stall: stall, step: StallStep}, stats: stats, onError: ended, OnWritten: func(int) {}}
+	w := &Writer{conn: conn, raw: raw, limit: limit, allowed: limit, stall: stall, step: StallStep, stats: stats, onError: ended, OnWritten: func(int) {}}
 	if c, ok := conn.(*tlsConn); ok {
 		w.sealer = newSealer(c, raw)
 	}

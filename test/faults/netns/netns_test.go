@@ -64,7 +64,7 @@ func checkEndpoints(t *testing.T, from, to *agent) {
 	if code != 0 || !strings.Contains(out, "tcp://") {
 		t.Fatalf("addr %s: exit %d: %s%s", to.Name, code, out, errs)
 	}
-	for _, field := range strings.Fields(out) {
+	for field := range strings.FieldsSeq(out) {
 		if u, err := url.Parse(field); err == nil && strings.HasSuffix(u.Scheme, "tcp") && u.Hostname() != to.IP {
 			t.Errorf("%s lists an endpoint of %s as %s, want host %s", from.Name, to.Name, field, to.IP)
 		}

@@ -26,7 +26,7 @@ func TestBuildContext(t *testing.T) {
 		t.Fatal(err)
 	}
 	count := 0
-	for _, p := range strings.Fields(string(packages)) {
+	for p := range strings.FieldsSeq(string(packages)) {
 		if own, ok := strings.CutPrefix(p, module); ok {
 			count++
 			topDir, _, _ := strings.Cut(own, "/")

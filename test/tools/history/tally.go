@@ -1,5 +1,7 @@
 package history
 
+import "strings"
+
 import "fmt"
 
 type Tally struct {
@@ -26,7 +28,8 @@ func (t Tally) Add(u Tally) Tally {
 
 // String returns the numbers of sent and handled messages, followed by the other nonzero counts.
 func (t Tally) String() string {
-	s := fmt.Sprintf("%d messages, %d handled", t.Sent, t.Handled)
+	var s strings.Builder
+	s.WriteString(fmt.Sprintf("%d messages, %d handled", t.Sent, t.Handled))
 	for _, part := range []struct {
 		n    int
 		what string
@@ -35,10 +38,10 @@ func (t Tally) String() string {
 		{t.Unknown, "unknown"}, {t.Refused, "not delivered"}, {t.Unsent, "unsent"}, {t.Lost, "lost"}, {t.LostBytes, "bytes lost"},
 	} {
 		if part.n > 0 {
-			s += fmt.Sprintf(", %d %s", part.n, part.what)
+			s.WriteString(fmt.Sprintf(", %d %s", part.n, part.what))
 		}
 	}
-	return s
+	return s.String()
 }
 
 // Tally counts the messages of the given senders, or of all. Lost messages are counted only once they are settled.

@@ -124,7 +124,7 @@ func (g *fakeGroup) Probe(member string) Result {
 	if g.member(member).down.Load() {
 		return Result{Verdict: Unreachable, Err: errDown}
 	}
-	return Result{Route: Route{RTT: memberRTT}, Verdict: Answered}
+	return Result{RTT: memberRTT, Verdict: Answered}
 }
 
 func (g *fakeGroup) CallQueue(member string, _ Route, job codec.Job, request codec.Line, _ Terms) (codec.LineAnswer, Result) {

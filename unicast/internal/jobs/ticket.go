@@ -118,7 +118,7 @@ func (s *Slots) reserveLocked(t *Ticket, n int, stage reservationStage) {
 	if s.reservations == nil {
 		s.reservations = make(map[TicketID]*reservation)
 	}
-	h := &reservation{slots: n, stage: stage, since: time.Now(), limit: s.reservationTimeoutLocked(t), arrivals: arrivals{before: s.ranks}}
+	h := &reservation{slots: n, stage: stage, since: time.Now(), limit: s.reservationTimeoutLocked(t), before: s.ranks}
 	s.ranks += uint64(n)
 	h.timer = time.AfterFunc(h.limit, func() { s.lapse(t.TicketID, h) })
 	h.unwatch = context.AfterFunc(t.Sender, func() { s.Release(t.TicketID, n) })

@@ -29,7 +29,7 @@ func TestExtraSlots(t *testing.T) {
 		"explicit limit": {Need{Path: lowLatencyPath{}}, false, 8},
 		"larger calls":   {Need{Path: lowLatencyPath{}, Size: 50}, true, 10},
 	} {
-		p := &Pool{Config: Config{Calls: 8, Bytes: 1000, Elastic: c.elastic}}
+		p := &Pool{Calls: 8, Bytes: 1000, Elastic: c.elastic}
 		if got := len(held(requestWithin(p, c.need, time.Hour, 50))); got != c.want {
 			t.Errorf("%s: got %d slots, want %d", name, got, c.want)
 		}
@@ -38,7 +38,7 @@ func TestExtraSlots(t *testing.T) {
 
 func TestTimeoutsWithdrawTheExtraSlots(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		p, need := &Pool{Config: Config{Calls: 8, Bytes: 1000, Elastic: true}}, Need{Path: lowLatencyPath{}}
+		p, need := &Pool{Calls: 8, Bytes: 1000, Elastic: true}, Need{Path: lowLatencyPath{}}
 		hung, next := requestWithin(p, need, time.Second, 32), requestWithin(p, need, time.Hour, 500)
 		time.Sleep(time.Second)
 		for _, w := range hung {
@@ -58,7 +58,7 @@ func TestTimeoutsWithdrawTheExtraSlots(t *testing.T) {
 
 func TestSlotSkipsCallsThatCannotFinish(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		p, need := &Pool{Config: Config{Calls: 1, Bytes: 1000}}, Need{Path: lowLatencyPath{}}
+		p, need := &Pool{Calls: 1, Bytes: 1000}, Need{Path: lowLatencyPath{}}
 		hurried := requestWithin(p, need, 2100*time.Millisecond, 3)
 		late, patient := requestWithin(p, need, 2500*time.Millisecond, 1)[0], requestWithin(p, need, time.Minute, 1)[0]
 		for i, d := range []time.Duration{time.Second, time.Second, 100 * time.Millisecond} {

@@ -27,7 +27,7 @@ func held(waiters []*Waiter) []*Waiter {
 }
 
 func TestShares(t *testing.T) {
-	p := &Pool{Config: Config{Calls: 256, Bytes: 8 << 20, Elastic: true}}
+	p := &Pool{Calls: 256, Bytes: 8 << 20, Elastic: true}
 	for _, step := range []struct {
 		topic string
 		want  int
@@ -44,7 +44,7 @@ func TestShares(t *testing.T) {
 
 // With an explicit limit, there are no spare slots.
 func TestTopicsTakeTurns(t *testing.T) {
-	p := &Pool{Config: Config{Calls: 2, Bytes: 1000}}
+	p := &Pool{Calls: 2, Bytes: 1000}
 	slow := request(p, lowLatencyPath{}, "slow", 100)
 	other := request(p, lowLatencyPath{}, "other", 1)[0]
 	slow[0].Release()
@@ -61,7 +61,7 @@ func TestTopicsTakeTurns(t *testing.T) {
 func TestRandomCalls(t *testing.T) {
 	random := testwait.Rand(t.Name())
 	for range 100 {
-		p := &Pool{Config: Config{Calls: 16, Bytes: 1000, Elastic: true}}
+		p := &Pool{Calls: 16, Bytes: 1000, Elastic: true}
 		topics := 1 << random.IntN(9)
 		var open []*Waiter
 		for range 400 {

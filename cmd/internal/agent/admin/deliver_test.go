@@ -13,7 +13,7 @@ import (
 )
 
 func send(ctx context.Context, c *admin.Client, node string, body []byte) error {
-	_, err := c.Deliver(ctx, api.Delivery{Kind: api.KindSend, SendOptions: api.SendOptions{Node: node}, Body: body})
+	_, err := c.Deliver(ctx, api.Delivery{Kind: api.KindSend, Node: node, Body: body})
 	return err
 }
 
@@ -40,9 +40,9 @@ func TestDeliveriesCrossTheSocket(t *testing.T) {
 		{Kind: api.KindRequest, SendOptions: owned, Body: body, Headers: headers},
 		{Kind: api.KindPush, SendOptions: owned, Body: body, Headers: headers},
 		{Kind: api.KindOutbox, SendOptions: stored, Body: body, Headers: headers},
-		{Kind: api.KindBroadcast, SendOptions: api.SendOptions{Topic: "t"}, Body: body},
-		{Kind: api.KindBroadcast, SendOptions: api.SendOptions{Node: "@w", Reliable: true, Alive: true}, Body: body, Headers: headers},
-		{Kind: api.KindPublish, SendOptions: api.SendOptions{Topic: "t", Acked: true, Keep: true}, Body: body, Headers: headers},
+		{Kind: api.KindBroadcast, Topic: "t", Body: body},
+		{Kind: api.KindBroadcast, Node: "@w", Reliable: true, Alive: true, Body: body, Headers: headers},
+		{Kind: api.KindPublish, Topic: "t", Acked: true, Keep: true, Body: body, Headers: headers},
 	} {
 		want, _ := new(apitest.Scripted).Deliver(t.Context(), d)
 		got, err := c.Deliver(t.Context(), d)

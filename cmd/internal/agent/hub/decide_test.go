@@ -20,7 +20,7 @@ func TestDeciderDependsOnListeners(t *testing.T) {
 	watcher := func(h *Hub) { with(h, api.ListenOptions{Watch: true}) }
 	handler := func(h *Hub) { oneSlot(h, "t") }
 	downHandler := func(h *Hub) {
-		_ = h.Report(oneSlot(h, "t").listenerID, api.ListenerReport{CommandState: api.CommandState{Down: true}})
+		_ = h.Report(oneSlot(h, "t").listenerID, api.ListenerReport{Down: true})
 	}
 	drainingHandler := func(h *Hub) { h.Answer(oneSlot(h, "t").listenerID, api.SeqDrain, api.Answer{}) }
 	endedHandler := func(h *Hub) { h.detach(oneSlot(h, "t")) }

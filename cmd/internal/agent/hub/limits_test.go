@@ -44,7 +44,7 @@ func TestMessagesBeyondSlotsWait(t *testing.T) {
 				results <- err
 			}()
 		}
-		for done := 0; done < 5; done++ {
+		for done := range 5 {
 			synctest.Wait()
 			mu.Lock()
 			if want := min(2+done, 5); len(given) != want {

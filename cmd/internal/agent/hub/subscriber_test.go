@@ -93,7 +93,7 @@ func TestFrozenSubscriberGetsNoGroupMessages(t *testing.T) {
 func TestSuspendedSubscriberDoesNotKeepAMessage(t *testing.T) {
 	simulate(t, func(t *testing.T, w *testHub) {
 		node, listenerID := w.subscribe(t, api.ListenOptions{Topics: []string{"t"}, Answer: true, Paused: true}, func(api.ListenerEvent) {})
-		_ = w.Report(listenerID, api.ListenerReport{Slots: 1, CommandState: api.CommandState{Timeout: time.Minute}})
+		_ = w.Report(listenerID, api.ListenerReport{Slots: 1, Timeout: time.Minute})
 		synctest.Wait()
 		ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
 		defer cancel()

@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley"
-	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/parleytest"
 )
@@ -25,7 +24,7 @@ func TestForbiddenReleaseTakesEffectOnceThePolicyAllowsIt(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		node := parleytest.NewSecured(t).Start(parley.Config{Name: "a"})
 		set := New(node.Cluster, friend.Of(node.Mail).Budget(), slog.New(slog.DiscardHandler))
-		m, err := set.open(Spec{Name: "online", MapOptions: cluster.MapOptions{Owned: true}})
+		m, err := set.open(Spec{Name: "online", Owned: true})
 		must(t, err)
 		hold := func(key, value string) (release func()) {
 			release, err := m.Hold(key, []byte(value))

@@ -24,8 +24,8 @@ func ParseSpec(text string) (Spec, error) {
 	if codec.ValidService(name) != nil {
 		return Spec{}, fmt.Errorf("%.80q is not a valid map name; use 1 to 63 letters, digits and . _ - /, beginning with a letter or digit, and put any option after a colon", name)
 	}
-	s := Spec{Name: name}
-	s.Owned = option == optionOwned
+	s := Spec{Name: name,
+		Owned: option == optionOwned}
 	if !hasOption || s.Owned {
 		return s, nil
 	}

@@ -48,7 +48,7 @@ func TestOnlyAMessageWithAKeyOutlivesItsCaller(t *testing.T) {
 			caller, giveUp := context.WithTimeout(t.Context(), c.timeout)
 			time.AfterFunc(time.Second, giveUp)
 			began := time.Now()
-			_, err := b.deliver(caller, api.Delivery{Kind: api.KindSend, SendOptions: api.SendOptions{Node: "n", Key: c.key}})
+			_, err := b.deliver(caller, api.Delivery{Kind: api.KindSend, Node: "n", Key: c.key})
 			if waited := time.Since(began); waited != c.waited || errors.Is(err, context.Canceled) != (waited == time.Second) {
 				t.Errorf("%s: the caller got %v after %v, want a return after %v", name, err, waited, c.waited)
 			}

@@ -98,7 +98,7 @@ func TestInvalidAttachmentsAreRejected(t *testing.T) {
 func publishNumbers(p *peer, from, to int) {
 	var frames []byte
 	for i := from; i < to; i++ {
-		f := frame.Message(frame.Ref{}, api.Delivery{Kind: api.KindPublish, SendOptions: api.SendOptions{Topic: "n"}, Body: fmt.Append(nil, i)}, 0)
+		f := frame.Message(frame.Ref{}, api.Delivery{Kind: api.KindPublish, Topic: "n", Body: fmt.Append(nil, i)}, 0)
 		frames = f.Append(frames)
 	}
 	p.write(frames)
@@ -136,7 +136,7 @@ func TestStreamOfLargeMessagesWaitsSooner(t *testing.T) {
 	p := startAgent(t, "a").connect()
 	p.send(`{"type":"subscribe","ref":1,"topic":"n"}`)
 	p.expect(frame.TypeAttached)
-	large := frame.Message(frame.Ref{}, api.Delivery{Kind: api.KindPublish, SendOptions: api.SendOptions{Topic: "n"}, Body: make([]byte, api.MaxMessage)}, 0)
+	large := frame.Message(frame.Ref{}, api.Delivery{Kind: api.KindPublish, Topic: "n", Body: make([]byte, api.MaxMessage)}, 0)
 	p.write(slices.Repeat(large.Append(nil), 3))
 	first, _ := p.expect(frame.TypeMessage), p.expect(frame.TypeMessage)
 	p.sync()

@@ -51,7 +51,7 @@ func (h *fakeHub) SetFrozen(_ string, frozen bool) {
 }
 
 func listenAtFake(t *testing.T, hello, fields string, deliver deliverFunc) (*peer, *fakeHub) {
-	h := &fakeHub{fakeAgent: fakeAgent{deliver: deliver}}
+	h := &fakeHub{deliver: deliver}
 	p, _ := serveFakeWith(t, hello, deliver, func(c *session.Config) {
 		c.Agent, c.FastPath, c.IsLocal, c.HandlerTimeout = h, h, true, time.Hour
 	})

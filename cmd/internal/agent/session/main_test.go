@@ -134,7 +134,7 @@ func (p *peer) write(b []byte) {
 // call sends a message with a timeout that is long enough for any test.
 func (p *peer) call(ref uint64, kind, node, topic string, body []byte) {
 	p.t.Helper()
-	f := frame.Message(frame.NumberRef(ref), api.Delivery{Kind: kind, SendOptions: api.SendOptions{Node: node, Topic: topic}, Body: body}, testwait.Limit)
+	f := frame.Message(frame.NumberRef(ref), api.Delivery{Kind: kind, Node: node, Topic: topic, Body: body}, testwait.Limit)
 	p.write(f.Append(nil))
 }
 

@@ -123,7 +123,7 @@ func (l *lane) publish(it *item, body []byte) {
 		done, err = s.FastPath.PublishQuiet(s.Detached, it.topic, it.headers, body)
 	}
 	if !done {
-		d := api.Delivery{Kind: api.KindPublish, SendOptions: api.SendOptions{Topic: it.topic}, Headers: it.headers, Body: bytes.Clone(body)}
+		d := api.Delivery{Kind: api.KindPublish, Topic: it.topic, Headers: it.headers, Body: bytes.Clone(body)}
 		if err = s.Check(&d, s.Timeout); err == nil {
 			l.sendQuiet(&d, time.Now(), s.Timeout, it.number)
 		}

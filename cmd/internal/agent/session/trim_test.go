@@ -15,7 +15,7 @@ func (quickConn) TryWrite(b []byte) int { return len(b) }
 
 func TestIdleSessionKeepsNoLargeBuffers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := &session{Config: Config{Memory: NewMemory(budget.New(64 << 20))}}
+		s := &session{Memory: NewMemory(budget.New(64 << 20))}
 		s.lanes.init(s)
 		o, l := newOutput(quickConn{}, s.Memory), s.lanes.publishes
 		for burst := range 2 {

@@ -12,7 +12,6 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/agent/admin"
 	"github.com/parley-mesh/parley/cmd/internal/ca/issued"
 	"github.com/parley-mesh/parley/identity"
-	"github.com/parley-mesh/parley/internal/auth/charter"
 	"github.com/parley-mesh/parley/internal/auth/trust"
 )
 
@@ -110,7 +109,7 @@ func TestInvitationListsReachableSeeds(t *testing.T) {
 	} {
 		warned := false
 		o.notice = func(string, ...any) { warned = true }
-		request := Request{Terms: charter.Terms{Seeds: strings.Fields(step.given)}, Names: []string{"w-*"}, Reached: strings.Fields(step.reached)}
+		request := Request{Seeds: strings.Fields(step.given), Names: []string{"w-*"}, Reached: strings.Fields(step.reached)}
 		if got := strings.Join(must(o.invite(request))[0].Seeds, " "); got != step.want || warned != step.warns {
 			t.Errorf("%+v: got %s, warned: %v", step, got, warned)
 		}

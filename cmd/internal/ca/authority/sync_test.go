@@ -33,7 +33,7 @@ func newFakeCluster(t *testing.T) (*fakeCluster, string) {
 	o, host1 := newCluster(t)
 	o.Close()
 	o.lock = nil
-	return &fakeCluster{fakeAgent: fakeAgent{shown: host1, own: host1}, t: t, signer: o.signer}, o.dir
+	return &fakeCluster{shown: host1, own: host1, t: t, signer: o.signer}, o.dir
 }
 
 func (c *fakeCluster) state() *charter.State { return friend.Of(c.own).Charter.State() }
@@ -82,7 +82,7 @@ func (c *fakeCluster) revoke(names ...string) func(*Editor) {
 }
 
 func request(name string) Request {
-	return Request{Terms: charter.Terms{Until: time.Now().Add(time.Hour), Seeds: []string{"seed.test"}}, Names: []string{name}}
+	return Request{Until: time.Now().Add(time.Hour), Seeds: []string{"seed.test"}, Names: []string{name}}
 }
 
 func (c *fakeCluster) invite(o *Editor, r Request) charter.Invitation {

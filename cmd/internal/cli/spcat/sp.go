@@ -41,7 +41,7 @@ $ parley sp pull --listen tcp://127.0.0.1:5555 &
 $ parley sp push --dial tcp://127.0.0.1:5555 -D "Hello world" --count 1000
 $ parley sp rep --listen shout --exec 'tr a-z A-Z' &
 $ parley sp req --dial shout -D hello`,
-		Options: func() command.Options { return &nngcatOptions{socketOptions: socketOptions{host: host}} },
+		Options: func() command.Options { return &nngcatOptions{host: host} },
 		Rewrite: nngcatForms,
 	}
 	for _, r := range roles() {

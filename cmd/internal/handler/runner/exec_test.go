@@ -18,7 +18,7 @@ import (
 // serveScripts serves a command that runs each body as a shell script.
 func serveScripts(t *testing.T) (*testAgent, *Runner) {
 	a := newTestAgent()
-	return a, a.serve(t, Spec{Command: Command{Line: `eval "$(cat)"`, Parallel: 2}}, nil)
+	return a, a.serve(t, Spec{Line: `eval "$(cat)"`, Parallel: 2}, nil)
 }
 
 func TestExitCodesOfStoredJobs(t *testing.T) {

@@ -7,7 +7,6 @@ import (
 
 	"pgregory.net/rapid"
 
-	"github.com/parley-mesh/parley/cmd/internal/replicated/raftstore"
 	"github.com/parley-mesh/parley/internal/storage/memkv"
 	"github.com/parley-mesh/parley/internal/testutil/property"
 )
@@ -15,7 +14,7 @@ import (
 const mib = 1 << 20
 
 func usageOf(contents, snapshot, uncompacted, free int64) usage {
-	return usage{Stats: raftstore.Stats{SnapshotBytes: snapshot, Uncompacted: uncompacted}, contents: contents, free: free}
+	return usage{SnapshotBytes: snapshot, Uncompacted: uncompacted, contents: contents, free: free}
 }
 
 func drawSize(t *rapid.T, label string) int64 {

@@ -57,7 +57,7 @@ func (l guardedLog) StoreLogs(entries []*raft.Log) error {
 }
 
 func (t *transport) answerHeartbeat(rpc raft.RPC) {
-	reply := &raft.AppendEntriesResponse{RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax}}
+	reply := &raft.AppendEntriesResponse{ProtocolVersion: raft.ProtocolVersionMax}
 	if v := t.voter.Load(); v != nil {
 		reply.Term = v.store.Term()
 	}

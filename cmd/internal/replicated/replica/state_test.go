@@ -82,7 +82,7 @@ func TestUnreadableDataStopsTheStateMachine(t *testing.T) {
 		"entry":    func(m *stateMachine) { m.Apply(&raft.Log{Data: []byte("short")}) },
 		"snapshot": func(m *stateMachine) { _ = m.Restore(io.NopCloser(strings.NewReader("damaged"))) },
 	} {
-		m := &stateMachine{state: state{contents: memkv.New()}, store: new(raftstore.Store)}
+		m := &stateMachine{contents: memkv.New(), store: new(raftstore.Store)}
 		m.running, m.fail = context.WithCancelCause(t.Context())
 		feed(m)
 		if _, err := m.Snapshot(); err == nil {
@@ -96,7 +96,7 @@ func TestJournalIsNotifiedOnlyOfItsOwnCommits(t *testing.T) {
 		engineTerm, entryTerm uint64
 		want                  int
 	}{{3, 3, 1}, {2, 3, 0}, {2, 2, 0}} {
-		m := &stateMachine{state: state{contents: memkv.New()}, running: t.Context(), journal: &journal{term: 3, committed: make(chan *state, 1)}}
+		m := &stateMachine{contents: memkv.New(), running: t.Context(), journal: &journal{term: 3, committed: make(chan *state, 1)}}
 		m.Apply(&raft.Log{Term: c.entryTerm, Data: encodeEntry(c.engineTerm, nil)})
 		if got := len(m.journal.committed); got != c.want {
 			t.Errorf("a commit of term %d, stored in term %d: got %d notices in term 3, want %d", c.engineTerm, c.entryTerm, got, c.want)

@@ -53,7 +53,7 @@ type voter struct {
 func startVoter(cfg *Config, store *raftstore.Store, quiet *ratelog.Log) (*voter, error) {
 	v := &voter{cfg: cfg, id: voterID(store.Stats().Identity), store: store, started: time.Now(), lastAdequate: time.Now()}
 	v.running, v.fail = context.WithCancelCause(store.Healthy())
-	v.machine = &stateMachine{state: state{contents: memkv.New()}, store: store, running: v.running, fail: v.fail}
+	v.machine = &stateMachine{contents: memkv.New(), store: store, running: v.running, fail: v.fail}
 
 	rc := raft.DefaultConfig()
 	rc.LocalID = v.id

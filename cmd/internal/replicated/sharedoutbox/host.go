@@ -148,7 +148,7 @@ func (h *Host) job(ctx context.Context, from string, req *request, job api.Job) 
 		job.HasResult, job.Result = false, nil
 		job.Why = fmt.Sprintf(wiretext.ResultForbidden+"%s needs a policy rule that allows request on the job's topic", from)
 	}
-	return reply{Job: job, HasOptions: job.HasOptions, payload: payload{body: job.Result}}, nil
+	return reply{Job: job, HasOptions: job.HasOptions, body: job.Result}, nil
 }
 
 func (h *Host) counts(ctx context.Context) ([]api.OutboxCount, error) {
