@@ -128,5 +128,5 @@ func TestTooOldAgentIsRefusedByTheCommand(t *testing.T) {
 	s.agent(tooOld.build(t), "old")
 	p := s.Start(harness.Build(t), "listen", "--agent", "old")
 	p.Until("it exits", p.Ended)
-	contains(t, p.Err(), "runs Parley 0.5 or older", "start it with the new program")
+	contains(t, p.Err(), "runs Parley 0.5 or older", "start it with the new program", "through commit 7218594")
 }

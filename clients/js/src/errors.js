@@ -37,7 +37,8 @@ export function failure(code, fields, outcome, reason) {
 export const tooOld = () => new ParleyError(
   "agent_too_old",
   "the agent runs Parley 0.5 or older; stop it with SIGTERM or systemctl, " +
-    "and start it with the new program, as docs/operations/upgrades.md describes",
+    "and start it with the new program; upgrade a cluster through commit 7218594, " +
+    "or by stopping all of its nodes",
 );
 
 /** @param {unknown} thrown */

@@ -15,7 +15,7 @@ var errTooOld = errors.New("the agent runs Parley 0.5 or older")
 
 func (c *Client) tooOld() *api.Fault {
 	message := "the agent at " + c.path() + " runs Parley 0.5 or older; stop it with SIGTERM or systemctl, " +
-		"and start it with the new program, as docs/operations/upgrades.md describes"
+		"and start it with the new program; upgrade a cluster through commit 7218594, or by stopping all of its nodes"
 	return api.NewFault(api.CodeUsage, "", message, errTooOld)
 }
 

@@ -127,7 +127,8 @@ def unanswered(address: Address, seconds: float) -> Error:
 def too_old() -> Error:
     return Error("agent_too_old", (
         "the agent runs Parley 0.5 or older; stop it with SIGTERM or systemctl, "
-        "and start it with the new program, as docs/operations/upgrades.md describes"
+        "and start it with the new program; upgrade a cluster through commit 7218594, "
+        "or by stopping all of its nodes"
     ))
 
 
