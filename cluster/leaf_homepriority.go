@@ -8,7 +8,7 @@ import (
 )
 
 // When a home is full, it makes space for a leaf that has no home by displacing a leaf that has another. The home
-// learns which leaves have other homes by watching those homes, so this works for leaves of every release.
+// learns which leaves have other homes by watching those homes.
 //
 // Two full homes must not displace the same leaf concurrently. Each leaf's homes are therefore ranked by a hash, and a
 // home displaces the leaf only while a higher-ranked home reports it as connected. If no leaf can be displaced, the new

@@ -17,8 +17,8 @@ const receiptBits = paddedBit | 1<<30
 // ignores late acks meant for its predecessor.
 const receiptRange = 1 << 20
 
-// Receipts sends packets that their receivers acknowledge. Each packet includes a memberlist ping, which peers of
-// every release answer, so an ack proves that the other messages of the packet have arrived too.
+// Receipts sends packets that their receivers acknowledge. Each packet includes a memberlist ping, which every peer
+// answers, so an ack proves that the other messages of the packet have arrived too.
 type Receipts struct {
 	transport *Transport
 	self      string // the key of this instance

@@ -110,7 +110,7 @@ func (p *PushSplices) Drain(ctx context.Context) (unfinished int) {
 }
 
 func (s *pushSplice) drain(ctx context.Context) bool {
-	// Senders of every release treat a half-close as the end of the connection, and send further pushes on a new one.
+	// Senders treat a half-close as the end of the connection, and send further pushes on a new one.
 	_ = CloseWrite(s.sender)
 	last, since := s.steps.Load(), time.Now()
 	for time.Since(since) < drainQuiet {

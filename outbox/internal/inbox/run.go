@@ -275,7 +275,7 @@ func (b *Inbox) failing() *failing.Table {
 }
 
 // awaitRun makes a batch wait until the handler for its stream has finished, or rejects the batch as busy. The first
-// rejection comes quickly, so that the sender starts to poll protocol.TopicOutboxRun. A sender of an older release
+// rejection comes quickly, so that the sender starts to poll protocol.TopicOutboxRun. A sender whose poll fails
 // resends its batch instead, so each further wait is longer.
 func (b *Inbox) awaitRun(ctx context.Context, r *run, streamed bool) error {
 	b.runs.mu.Lock()
