@@ -230,7 +230,6 @@ func TestNothingIsSentIfTheAudienceIsUnknown(t *testing.T) {
 
 // changingRoster returns the next of its lists at each call of Expected.
 type changingRoster struct {
-	wiring.GroupRoster
 	lists []map[string]error
 }
 
@@ -242,7 +241,7 @@ func (r *changingRoster) Expected(string, time.Duration) map[string]error {
 
 func TestNodeFoundOutsideGroupIsNotUnreached(t *testing.T) {
 	n := startScripted(t, script{selfInGroup: true})
-	n.all.deps.groups = &changingRoster{n, []map[string]error{
+	n.all.deps.roster = &changingRoster{[]map[string]error{
 		{"outsider": await.ErrNotFetched, "unknown": await.ErrNotFetched, "expired": errDown},
 		{"unknown": await.ErrNotFetched},
 	}}

@@ -58,7 +58,9 @@ func (b *Broadcaster) answerDown(ctx context.Context, _ string, group []byte) ([
 
 // isObserver reports whether this node is an observer, and so must ask a member which nodes are down. An observer has
 // usually just joined, and gossip does not inform it of members that went down earlier.
-func (b *Broadcaster) isObserver() bool { return b.deps.roster != nil && b.deps.roster.IsObserver() }
+func (b *Broadcaster) isObserver() bool {
+	return b.deps.observing != nil && b.deps.observing.IsObserver()
+}
 
 type downList struct {
 	member string // the member that answered or, if err is set, one that did not

@@ -19,7 +19,7 @@ import (
 // RejectionCause is the reason why a peer failed authentication.
 type RejectionCause string
 
-// The causes of a [Rejection].
+// The causes of a [Rejection]. A node of version 0.5 or older is rejected with the cause "too_old", and no Addr.
 const (
 	CauseOtherKey       RejectionCause = "other_key"       // the peer has a gossip key that this node lacks
 	CauseNoKey          RejectionCause = "no_key"          // the peer does not encrypt, or is not a Parley node
@@ -118,7 +118,8 @@ func (v *verifier) noteRejection(peer net.Addr, err error) {
 		return
 	}
 	if r.Cause != "" {
-		v.listRejection(peer, r)
+		r.Addr = sourceOf(peer)
+		v.listRejection(r)
 	}
 	if r.Cause == CauseOwnCertificate { // the peer rejected this node, not the reverse
 		n.quiet.Warn("connection from a peer failed at the gossip port", "from", peer.String(), "err", err)
@@ -127,8 +128,7 @@ func (v *verifier) noteRejection(peer net.Addr, err error) {
 	n.quiet.Warn("rejected a "+what+" at the gossip port", "from", peer.String(), "err", err)
 }
 
-func (v *verifier) listRejection(from net.Addr, r Rejection) {
-	r.Addr = sourceOf(from)
+func (v *verifier) listRejection(r Rejection) {
 	r.Last = time.Now()
 	r.First = r.Last
 	var changed <-chan struct{}
@@ -158,7 +158,7 @@ func sourceOf(peer net.Addr) string {
 // node's clock, and the peer does not learn who rejected it or why, so this node must report the problem.
 func (v *verifier) noteDistrust(peer net.Addr, err *identity.PeerError) {
 	if errors.Is(err, identity.ErrExpired) || errors.Is(err, identity.ErrNotYetValid) {
-		v.listRejection(peer, Rejection{Name: err.Name, Cause: CauseCertificate, Reason: err.Err.Error()})
+		v.listRejection(Rejection{Addr: sourceOf(peer), Name: err.Name, Cause: CauseCertificate, Reason: err.Err.Error()})
 	}
 }
 

@@ -155,8 +155,8 @@
 //
 // # Deprecated names
 //
-// Names marked Deprecated exist for use by other Parley packages. They keep working, and the comment of each
-// gives the alternative for applications.
+// Names marked Deprecated are required by the interfaces of other Parley packages. The comment of each gives
+// the alternative for applications.
 //
 // # Reading the source
 //

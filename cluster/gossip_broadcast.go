@@ -22,8 +22,7 @@ import (
 //     the slice. Calls are made from a single goroutine. Payloads are unordered, because memberlist delivers a
 //     backlog of packets newest first. Up to 4,096 messages or 4 MiB are queued for receive, and further
 //     messages are dropped and counted.
-//   - state is called during each state exchange, and returns up to maxGossipState bytes to send to the
-//     peer.
+//   - state is called during each state exchange, and returns up to 192 KiB to send to the peer.
 //   - merge is called with the peer's state, unless that is empty, and takes ownership of the slice. fresh is
 //     true for the first exchange since this node started.
 //
@@ -118,7 +117,7 @@ const reliableTimeout = 30 * time.Second
 // If ctx has no deadline, the timeout is 30 s. The receiver allows 10 s for each 64 KiB (30 s with WAN).
 //
 // Errors:
-//   - [*LookupError], [*codec.LimitError] above maxReliable, [ErrEmpty], [ErrClosed].
+//   - [*LookupError], [*codec.LimitError] above about 16 MiB, [ErrEmpty], [ErrClosed].
 //   - The cause of ctx, or a network error. The payload may still have arrived.
 //
 // Deprecated:

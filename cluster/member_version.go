@@ -5,6 +5,7 @@ import (
 
 	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/cluster/internal/wire"
+	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 )
 
 // A node that is too old is refused wherever it shows its version: in a state exchange that it sends (package mlnet),
@@ -18,10 +19,12 @@ func tooOldError(r *roster.Record) *wire.TooOldError {
 	return &wire.TooOldError{Name: r.Name, ID: r.Instance}
 }
 
-// refuseTooOld logs the refusal of an instance once, and unlists the instance if its signed record has already arrived.
+// refuseTooOld reports the refusal of an instance in the status report and once in the log. It unlists the instance if
+// its signed record has already arrived.
 func (n *Node) refuseTooOld(err *wire.TooOldError) {
 	key := roster.Key(err.Name, err.ID)
 	n.count(&n.stats.Rejected.Protocol)
+	n.verifier.listRejection(Rejection{Name: err.Name, Cause: wiretext.CauseTooOld, Reason: wire.TextTooOld})
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if _, isRepeated := n.tooOld.Get(key, maxTooOld); !isRepeated {

@@ -45,7 +45,7 @@ type Stats struct {
 	InboundIgnored uint64 // messages that arrived while no consumer was attached
 	InboundQueued  int    // messages waiting for the consumer
 	Malformed      uint64 // messages and states that could not be read
-	StateTooLarge  uint64 // times the consumer's state was over maxGossipState and not sent
+	StateTooLarge  uint64 // times the consumer's state was over 192 KiB and not sent
 
 	ReliableSent   uint64 // calls of SendReliable that returned nil
 	ReliableFailed uint64 // calls of SendReliable that failed to connect or write

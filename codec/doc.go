@@ -31,8 +31,8 @@
 //		// another program sent plain SP
 //	}
 //
-// The documentation of [Version] specifies the formats byte for byte, except for those specified at [Job], [Line],
-// [RelayHop] and [AppendSealed]. On a connection, messages use SP framing: an 8-byte handshake, followed by an 8-byte
+// The documentation of [Version] specifies the formats byte for byte, except for those specified at [Job], [Line]
+// and [AppendSealed]. On a connection, messages use SP framing: an 8-byte handshake, followed by an 8-byte
 // big-endian length before each message.
 //
 // Parsers are strict, and reject unknown versions, unknown flags and trailing bytes with a typed error. They treat all
@@ -51,7 +51,7 @@
 // These formats, with their types and functions, are exported for use by Parley's other packages:
 //
 //   - cluster: [Metadata], [Record], [ServiceQuery], [ServiceAnswer]
-//   - unicast: [StreamFrame], [StreamAck], [RelayHop], [RelayResult]
+//   - unicast: [StreamFrame], [StreamAck]
 //   - pubsub: [TopicCall], [TopicRun], [TopicInterest], [TopicPublishers], [TopicResults], which document their own layouts
 //   - outbox: [OutboxBatch], [OutboxReply], [OutboxJob], [OutboxResult], [OutboxRun]
 package codec

@@ -89,9 +89,9 @@ import (
 //
 // # Bulk connections
 //
-// A sender may open additional connections for calls. The sequence numbers of calls on
-// those connections have bit 63 set, and bits 60 to 62 select one of eight sequence spaces. The receiver keeps a
-// separate window of sequence numbers for each space.
+// A sender may open additional connections for calls. The sequence numbers of calls on those connections have bit 63
+// set, and bits 60 to 62 select one of eight sequence spaces. The receiver keeps a separate window of sequence numbers
+// for each space.
 //
 // # Headers
 //
@@ -291,8 +291,8 @@ import (
 // If the peer cannot dial the node that opened a stream, the opener polls for the peer's frames. It sets "fetch"
 // together with "open", and then sends one fetch at a time. A fetch is a frame with the flags 1 and 16, whose offset is
 // the number of the fetch. Its data acknowledges the previously fetched frame, if any. The reply is the next frame, or
-// is empty after at most one second. The status "no handler" stops the polling. Every opener
-// polls until the peer has its own connection to the opener and stops it.
+// is empty after at most one second. The status "no handler" stops the polling. Every opener polls until the peer has
+// its own connection to the opener and stops it.
 //
 // # Stream ack
 //
@@ -336,8 +336,8 @@ import (
 //	 …     K  key, with the syntax of a topic
 //	 …     B  body
 //
-// A message with headers is preceded by the byte 3 and a non-empty header block. The
-// following may come between the headers and the message:
+// A message with headers is preceded by the byte 3 and a non-empty header block. The following may come between the
+// headers and the message:
 //
 //	0     1  4
 //	1     4  attempt, not 0

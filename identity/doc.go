@@ -56,9 +56,4 @@
 //
 // This package verifies keys and names and evaluates policies, but does not enforce the results. Package sp enforces
 // them for connections, package cluster for gossip, and package unicast for messages.
-//
-// # Deprecated names
-//
-// Names marked as deprecated are exported only for Parley's other packages. They continue to work, and the comment of
-// each says what to use instead.
 package identity

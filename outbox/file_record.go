@@ -17,8 +17,7 @@ import (
 
 // A record is a message on disk. It is stored under its sequence number in the queue of its receiver.
 //
-// A record is written in the oldest format that can represent it.
-// The layouts, with field sizes in bytes, are:
+// A record is written in the oldest format that can represent it. The layouts, with field sizes in bytes, are:
 //
 //	format 1   header:5 stream:16 put:8 ttl:8 expires:8 topic-length:1 key-length:1 topic key body
 //	format 2   has recordExtended, and flags:1 headers before the body

@@ -88,7 +88,7 @@ func (o *Outbox) repeatCancel(at *attempt) cancelOutcome {
 		if err == nil && answer.Seq == at.query.Seq {
 			return handlerStopped
 		}
-		cannotCancel := errors.Is(err, unicast.ErrNoListener) // the member's release does not support cancellation
+		cannotCancel := errors.Is(err, unicast.ErrNoListener) // the member's inbox is closed, or has a custom Mailbox
 		if err == nil || cannotCancel {
 			// The job may still be in transit or waiting for a slot. A query prevents such an attempt from starting.
 			result, err := o.queryResult(ctx, o.groups.answerTime(at.member), at)

@@ -14,7 +14,7 @@ import (
 )
 
 // A carrier is the transport over which a flight sends batches to one receiver. It returns the replies in order.
-// wiring.Pipeline implements and documents the methods, and plainCarrier adapts any other Sender.
+// The usual carrier is a wiring.Pipeline, and plainCarrier adapts any other Sender.
 type carrier interface {
 	HasRoom() bool
 	BatchSize() int

@@ -62,8 +62,8 @@
 // leaves, every node reports its patterns and published topics to the homes, which match publishers with subscribers. A
 // leaf therefore connects only to matching nodes, and is notified only of the changes that match its topics. The first
 // message on a topic waits one round trip for the homes' answer. A node that has not reported its topics is opaque, and
-// counts as matching every topic. In a large fleet, a publishing leaf confirms a new subscription with a second fetch, so the subscriber does
-// not have to connect to it.
+// counts as matching every topic. In a large fleet, a publishing leaf confirms a new subscription with a second fetch,
+// so the subscriber does not have to connect to it.
 //
 // An observer cannot receive notifications, so it caches fetched interest for four round trips, but at least 1 s and at
 // most 10 s. Known waits for that cache to expire.

@@ -21,7 +21,8 @@ import (
 // caller about the earlier callers of the other kind. A node that cannot rely on the rendezvous nodes calls all members
 // instead.
 //
-// Leaves are never rendezvous nodes, because they may sleep. A leaf that uses the topic directory needs the rendezvous nodes only while some node cannot use the directory.
+// Leaves are never rendezvous nodes, because they may sleep. A leaf that uses the topic directory needs the rendezvous
+// nodes only while some node cannot use the directory.
 
 const (
 	rendezvousPerRank = 3

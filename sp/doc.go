@@ -110,9 +110,4 @@
 // The roles accept every scheme in mangos' registry, so a custom transport is a mangos.Transport. A custom pattern is a
 // mangos.ProtocolBase that uses parley+tcp:// or parley:// addresses. The Transport and Pattern examples implement one
 // of each, and list the rules that mangos does not document.
-//
-// # Deprecated names
-//
-// Names marked as deprecated are exported only for Parley's other packages. They continue to work, and the comment of
-// each says what to use instead.
 package sp

@@ -107,8 +107,8 @@ func isAuthFailure(err error, node string) bool {
 	return !refused || peer.Name == node
 }
 
-// Allows reports whether this node's policy permits a sender to send the given kind of message, such as
-// "broadcast" or "outbox", on topic. ctx must be the context passed to the function of [Messenger.Reserve], which identifies the
+// Allows reports whether this node's policy permits a sender to send the given kind of message, such as "broadcast" or
+// "outbox", on topic. ctx must be the context passed to the function of [Messenger.Reserve], which identifies the
 // sender. Without a policy, everything is allowed.
 //
 // Deprecated:

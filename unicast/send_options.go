@@ -11,8 +11,7 @@ import (
 )
 
 // CallOption configures a single Send or Request. The options are [Idempotent], [Accepted], [Key], [TTL],
-// [Owner], [Trace], [ReportNode] and [ReportVia]. A receiver that runs a version without Accepted, Key and TTL
-// rejects messages that use them with [ErrNotUnderstood].
+// [Owner], [Trace], [ReportNode] and [ReportVia].
 type CallOption interface{ setIn(*callOptions) }
 
 type callOptions struct {

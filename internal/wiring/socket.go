@@ -11,8 +11,7 @@ type AsyncRequest interface {
 	Err() error
 }
 
-// Recipient is notified once of the outcome of an AsyncRequest. Its methods must not
-// block.
+// Recipient is notified once of the outcome of an AsyncRequest. Its methods must not block.
 type Recipient interface {
 	// Replied is called with the reply, on the goroutine that reads the connection. That goroutine flushes b
 	// afterward. Replied must not retain reply.

@@ -120,6 +120,7 @@ func TestTooOldMemberBehindAReleasedSeedIsNotListed(t *testing.T) {
 			a.command("ping", "seed", "-c", "1").End(0)
 			wantOldUnlisted(t, a)
 		}
+		contains(t, today.command("doctor").End(6), "old was refused because of its version")
 	})
 }
 
@@ -129,4 +130,16 @@ func TestTooOldAgentIsRefusedByTheCommand(t *testing.T) {
 	p := s.Start(harness.Build(t), "listen", "--agent", "old")
 	p.Until("it exits", p.Ended)
 	contains(t, p.Err(), "runs Parley 0.5 or older", "start it with the new program", "through commit 7218594")
+}
+
+// A released home does not report the versions of its leaves, so the old leaf is listed until that home is upgraded.
+func TestMessageForTooOldLeafOfAReleasedHomeWaitsWithAdvice(t *testing.T) {
+	s := newRefusalSite(t, true)
+	home := s.agent(latest.build(t), "seed")
+	s.agent(tooOld.build(t), "old", "--leaf=on", "--join", home.addr)
+	today := s.agent(harness.Build(t), "today", "--join", home.addr)
+	today.command("send", "--outbox", "old", "hello").End(0)
+	today.Until("the outbox explains the wait", harness.Paced(func() bool {
+		return strings.Contains(today.command("outbox", "ls", "--json").End(0), "through commit 7218594")
+	}))
 }

@@ -5,6 +5,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 )
 
 func topicsWithoutListeners(e *evidence) (found []Finding) {
@@ -153,26 +155,47 @@ func lowFileDescriptors(e *evidence) (found []Finding) {
 	return found
 }
 
+func versionProblems(e *evidence) []Finding { return append(tooOldNodes(e), mixedVersions(e)...) }
+
+// tooOldNodes reports the nodes that were refused for their version. A node of commit 7218594 still admits them, so
+// they can seem to work.
+func tooOldNodes(e *evidence) (found []Finding) {
+	refusals := make(map[string]dispute)
+	for n := range e.reporters {
+		for _, r := range n.Rejections {
+			if peer := e.byName[r.Name]; r.Cause == wiretext.CauseTooOld && (peer == nil || !peer.alive()) {
+				refusals[r.Name] = refusals[r.Name].with(n.Name, r.Reason, e.local(n, r.First))
+			}
+		}
+	}
+	for old, refusal := range sorted(refusals) {
+		found = append(found, Finding{
+			Result: Warn, Nodes: []string{old}, Peers: refusal.by, Since: refusal.since,
+			Title: name(old) + " was refused because of its version",
+			Why:   name(old) + " " + text(refusal.reason) + ".",
+			Do:    "Upgrade that node, or stop it. To see its version, run this on its machine:", Command: "parley --version",
+		})
+	}
+	return found
+}
+
 func mixedVersions(e *evidence) []Finding {
 	versions, usual := make(map[string][]string), ""
 	for _, n := range e.nodes {
-		if v := n.version(); v != "" {
-			if versions[v] = append(versions[v], n.Name); v != unknownVersion && len(versions[v]) > len(versions[usual]) {
+		if v := n.version(); v != "" && v != unknownVersion {
+			versions[v] = append(versions[v], n.Name)
+			if len(versions[v]) > len(versions[usual]) {
 				usual = v
 			}
 		}
 	}
-	if len(versions) < 2 && versions[unknownVersion] == nil {
+	if len(versions) < 2 {
 		return nil
 	}
 	f := Finding{Result: Warn, Do: "Finish the upgrade, one node at a time. To see the version of every node:", Command: "parley top --count 1"}
 	var sentences []string
 	for v, nodes := range sorted(versions) {
-		described := name(v)
-		if v == unknownVersion {
-			described = "a Go program that does not use package `parley`, and therefore sends no reports"
-		}
-		sentences = append(sentences, subject(nodes, "runs ", "run ")+described+".")
+		sentences = append(sentences, subject(nodes, "runs ", "run ")+name(v)+".")
 		if v != usual {
 			f.Nodes = append(f.Nodes, nodes...)
 		}

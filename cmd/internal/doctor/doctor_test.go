@@ -15,6 +15,7 @@ import (
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/friend"
+	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 	"github.com/parley-mesh/parley/internal/testutil/simnet"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/outbox"
@@ -361,7 +362,9 @@ var faults = []struct {
 	{"versions", 0, altered(func(r *status.Report) { r.Version = "v9.0.0" }), `WARN versions node3 runs a different version .* node3 runs v9.0.0`},
 	{"versions without a commit", 0, altered(func(r *status.Report) { r.Version = "devel" }),
 		`WARN versions node3 runs a different version .* node3 runs devel`},
-	{"node without reports", 0, func(s *site) { s.up(5); s.check(s.nodes[3].Mail.Reserve("$status", nil)) }, `WARN versions .* node3 runs a Go program`},
+	{"node that is too old", 0, altered(func(r *status.Report) {
+		r.Rejections = []status.Rejection{{Name: "old", Cause: wiretext.CauseTooOld, Reason: "runs Parley 0.5 or older"}}
+	}), `WARN versions old was refused because of its version .* old runs Parley 0.5 or older`},
 	{"oversized report", 0, altered(func(r *status.Report) { r.Seeds = make([]status.Seed, 100) }), `WARN no_report node3 .* 100 entries`},
 }
 

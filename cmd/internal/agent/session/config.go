@@ -69,7 +69,7 @@ type Agent interface {
 // FastPath is the interface through which a session sends and answers messages without a goroutine or timer for each.
 // If it declines a message, or a call fails, the session falls back to [Agent].
 type FastPath interface {
-	// StartCall starts a send or request as unicast.Messenger.Start does. If it returns false, it has done nothing.
+	// StartCall starts a send or request asynchronously. If it returns false, it has done nothing.
 	StartCall(ctx context.Context, c *wiring.Call, d *api.Delivery, timeout time.Duration, then wiring.Completion, b *flush.Batch) bool
 
 	// PublishQuiet and PushQuiet are like Agent.Deliver, for a message without options whose result is not needed. They

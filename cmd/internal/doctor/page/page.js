@@ -129,7 +129,7 @@ function nodeRow(m) {
 
 const linkStates = {
   direct: ['well', 'reachable'], unknown: ['lost', 'unknown'], none: ['failed', 'unreachable'],
-  relayed: ['relay', 'relayed'], no_data: ['FAIL', 'data port closed'], no_udp: ['WARN', 'no UDP'],
+  relayed: ['relay', 'relayed'], no_data: ['FAIL', 'no TCP'], no_udp: ['WARN', 'no UDP'],
 };
 
 function drawReach() {

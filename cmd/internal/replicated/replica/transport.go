@@ -36,7 +36,7 @@ func newTransport(running, healthy context.Context, network *netconn.Network, id
 		MaxPool: idleConns,
 		Timeout: rpcTimeout,
 
-		MaxRPCsInFlight:         1, // the engine has one commit in flight, so pipelining would gain nothing
+		MaxRPCsInFlight:         1, // the engine has one commit in flight, so pipelining would gain nothing; pre-vote detection also needs 1
 		MsgpackUseNewTimeFormat: true,
 	})
 	return &transport{NetworkTransport: inner, running: running}, nil
