@@ -9,6 +9,7 @@ import (
 	"os"
 	"os/exec"
 	"runtime"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -235,8 +236,8 @@ func (g *group) start(command []string, role string, where place) (*process, err
 }
 
 func (g *group) stop() {
-	for i := len(g.all) - 1; i >= 0; i-- {
-		g.all[i].stop()
+	for _, v := range slices.Backward(g.all) {
+		v.stop()
 	}
 	g.board.Close()
 }

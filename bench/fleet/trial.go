@@ -6,6 +6,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -165,11 +166,11 @@ func (t *trial) keepLogs() {
 		if n.process == nil {
 			continue
 		}
-		var text string
+		var text strings.Builder
 		for _, p := range append(n.earlier, n.process) {
-			text += p.Output()
+			text.WriteString(p.Output())
 		}
-		t.keepLog(n.name, text)
+		t.keepLog(n.name, text.String())
 	}
 }
 
