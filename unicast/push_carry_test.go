@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/unicast"
 )
@@ -168,7 +169,9 @@ func TestPushesSurviveBreaks(t *testing.T) {
 	var mu sync.Mutex
 	times := make(map[uint32]int)
 	var got []uint32
+	arrived := make(chan struct{}, 1)
 	there := w.listen(t, "node2", on(func(_ context.Context, m unicast.Message) ([]byte, error) {
+		await.Signal(arrived)
 		mu.Lock()
 		defer mu.Unlock()
 		i := binary.BigEndian.Uint32(m.Body)
@@ -185,12 +188,14 @@ func TestPushesSurviveBreaks(t *testing.T) {
 	var killer sync.WaitGroup
 	killer.Go(func() {
 		for {
+			// Wait for progress, or a slow machine would lose every connection before its first write.
 			select {
 			case <-stop:
 				return
-			case <-time.After(time.Duration(random.IntN(10)) * time.Millisecond):
-				p.kill()
+			case <-arrived:
 			}
+			time.Sleep(time.Duration(random.IntN(10)) * time.Millisecond)
+			p.kill()
 		}
 	})
 	var probes uint32 // numbered from n+1
