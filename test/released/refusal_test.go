@@ -137,7 +137,7 @@ func TestMessageForTooOldLeafOfAReleasedHomeWaitsWithAdvice(t *testing.T) {
 	s := newRefusalSite(t, true)
 	home := s.agent(latest.build(t), "seed")
 	s.agent(tooOld.build(t), "old", "--leaf=on", "--join", home.addr)
-	today := s.agent(harness.Build(t), "today", "--join", home.addr)
+	today := s.agent(harness.Build(t), "today", "--data-dir", "today.data", "--join", home.addr)
 	today.command("send", "--outbox", "old", "hello").End(0)
 	today.Until("the outbox explains the wait", harness.Paced(func() bool {
 		return strings.Contains(today.command("outbox", "ls", "--json").End(0), "through commit 7218594")
