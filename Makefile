@@ -36,7 +36,7 @@ help:
 	@echo 'One kind of run, for as long as you like:'
 	@echo 'make long     all tests, including the integration tests and the long forms'
 	@echo 'make stress   the tests RUNS=$(RUNS) times while all CPUs are busy, with the time of each run'
-	@echo 'make mixed    the fault scenarios with nodes of each release among them'
+	@echo 'make mixed    the fault scenarios with nodes of the released version among them'
 	@echo 'make sim      SEEDS=$(SEEDS) clusters of NODES=$(NODES), for ROUNDS=$(ROUNDS) times 100 simulated seconds; a failure replays exactly'
 	@echo 'make fuzz     the fuzzing engine on all targets in turn, EXECS=$(EXECS) executions in all'
 	@echo 'make mutate   mutation testing of the package in PKG=DIRECTORY, on SAMPLE=$(SAMPLE) random operators'

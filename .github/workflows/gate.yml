@@ -20,12 +20,11 @@ jobs:
       fail-fast: false
       matrix:
         include:
-          - { name: lint, steps: format shell workflows seeds vet staticcheck portable }
-          - { name: test, steps: test fuzz embed }
-          - { name: integration, steps: integration tutorial }
-          - { name: race, steps: race chaos }
-          - { name: promises, steps: promises }
-          - { name: compatibility, steps: released clients }
+          - { name: lint, steps: format shell workflows seeds vet staticcheck clients_lint portable }
+          - { name: test, steps: test simulations }
+          - { name: race, steps: race }
+          - { name: processes, steps: build processes tutorial chaos }
+          - { name: compatibility, steps: examples_of_release released clients }
     runs-on: ubuntu-24.04
     # As root on Debian the gate installs its tools. Tests make network namespaces, which needs the privileges.
     container:
@@ -35,7 +34,7 @@ jobs:
     steps:
       - uses: actions/checkout@v5
         with:
-          fetch-depth: 0 # test/released builds the commits of earlier releases
+          fetch-depth: 0 # test/released builds released commits
           persist-credentials: false
       - run: git config --system --add safe.directory "$GITHUB_WORKSPACE"
       # A cache cannot be updated, so each commit restores the latest one and saves a new one.

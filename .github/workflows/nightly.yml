@@ -27,7 +27,7 @@ jobs:
     steps:
       - uses: actions/checkout@v5
         with:
-          fetch-depth: 0 # test/released builds the commits of earlier releases
+          fetch-depth: 0 # test/released builds released commits
           persist-credentials: false
       - run: git config --system --add safe.directory "$GITHUB_WORKSPACE"
       - run: .ci/run --nightly -compose -packages

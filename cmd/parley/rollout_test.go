@@ -47,7 +47,7 @@ func awaitStderr(t *testing.T, p *process, want string) {
 }
 
 func TestRolloutWaitsForACommandThatOutlivesTheTimeout(t *testing.T) {
-	testwait.Heavy(t)
+	testwait.LongOnly(t)
 	h, s := newHost(t), restartScripts{t, t.TempDir()}
 	h.webFleet(s.command("web1"), s.command("web2"))
 	rollout := h.start("", "request", "--all", "--agent", "admin", "--to", "@role=web", "--parallel", "1")

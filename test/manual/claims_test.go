@@ -57,7 +57,7 @@ var deliveryClaims = map[string][4]string{
 		noPromise,
 		"test/faults/netns.TestOneWayFirewall unicast.TestCallInProgressFailsOverToRelay",
 		"unicast.TestStreamThroughRelay",
-		"test/faults/netns.TestOutboxThroughAThirdNode",
+		"outbox.TestResultComesThroughARelay test/faults/netns.TestOutboxThroughAThirdNode",
 	},
 	"the receiver is slow": {
 		"unicast.TestPushesToSlowNodeAreBoundedAndBlockNothingElse",

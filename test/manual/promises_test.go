@@ -26,6 +26,7 @@ func TestClaimsHaveTests(t *testing.T) {
 	sameTitles(t, readPage(t, "SECURITY.md"), `(?m)^- (?:\*\*)?([^.]+)`, securityClaims)
 	for title, tests := range securityClaims {
 		testsExist(t, title, tests)
+		someTestIsInGate(t, title, tests)
 	}
 }
 
@@ -35,6 +36,7 @@ func TestPromisesHaveTests(t *testing.T) {
 	for title, cells := range deliveryClaims {
 		for _, cell := range cells {
 			testsExist(t, title, strings.Fields(cell))
+			someTestIsInGate(t, title, strings.Fields(cell))
 		}
 	}
 }
@@ -67,5 +69,16 @@ func testsExist(t *testing.T, title string, tests []string) {
 		}) {
 			t.Errorf("%s: test %s does not exist", title, test)
 		}
+	}
+}
+
+// someTestIsInGate fails if all tests of a claim are assigned to the nightly run. The gate's audit ensures that every
+// other test runs.
+func someTestIsInGate(t *testing.T, title string, tests []string) {
+	t.Helper()
+	nightly := strings.Split(readPage(t, ".ci/nightly.txt"), "\n")
+	isInGate := func(test string) bool { return !slices.Contains(nightly, strings.Replace(test, ".", " ", 1)) }
+	if !slices.ContainsFunc(tests, isInGate) {
+		t.Errorf("%s: only the nightly run has the tests %v; add a quick one", title, tests)
 	}
 }

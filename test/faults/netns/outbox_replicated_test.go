@@ -122,6 +122,7 @@ var onlyFaults = flag.String("faults", "", "limit TestReplicatedOutboxUnderFault
 // While a healthy majority and a worker exist, jobs must keep completing. After each fault, the servers must regain full
 // redundancy without a command. jobHistory.violation has the guarantees for jobs. PARLEY_TEST_COUNT sets the number of rounds.
 func TestReplicatedOutboxUnderFaults(t *testing.T) {
+	testwait.LongOnly(t)
 	t.Parallel()
 	c := startReplicatedCluster(t)
 	if slices.ContainsFunc(c.schedule(), func(f scheduledFault) bool { return strings.Contains(f.name, "clock") }) {

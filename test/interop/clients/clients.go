@@ -22,7 +22,7 @@ func Dir(t testing.TB) string {
 	t.Helper()
 	dir := os.Getenv("PARLEY_TEST_CLIENTS")
 	if dir == "" {
-		t.Skip(`PARLEY_TEST_CLIENTS is not set; "bash .ci/run clients" runs this test`)
+		t.Skip(`PARLEY_TEST_CLIENTS is not set; "bash .ci/run clients_all" runs this test`)
 	}
 	return dir
 }

@@ -30,6 +30,7 @@ func TestGossipReachesAMemberThatTheSenderCannotReach(t *testing.T) {
 }
 
 func TestRelayCarriesHeavyTrafficToAMemberThatTheSenderCannotReach(t *testing.T) {
+	testwait.LongOnly(t)
 	simulate(t, func(t *testing.T, w *world) {
 		nodes := w.members(5)
 		w.offer(500, time.Second, nodes[0]) // opens the connections
@@ -42,6 +43,7 @@ func TestRelayCarriesHeavyTrafficToAMemberThatTheSenderCannotReach(t *testing.T)
 }
 
 func TestMessagesSpreadAfterTheirSenderCrashes(t *testing.T) {
+	testwait.LongOnly(t)
 	for name, count := range map[string]int{"one message": 1, "burst": 1000} {
 		t.Run(name, func(t *testing.T) {
 			simulate(t, func(t *testing.T, w *world) {
@@ -60,6 +62,7 @@ func TestMessagesSpreadAfterTheirSenderCrashes(t *testing.T) {
 }
 
 func TestMessagesSpreadAfterTheirSenderShutsDown(t *testing.T) {
+	testwait.LongOnly(t)
 	stops := map[string]func(*testing.T, *parley.Node){
 		"Shutdown": func(t *testing.T, n *parley.Node) { must(t, n.Shutdown(t.Context())) },
 		"Leave":    func(t *testing.T, n *parley.Node) { must(t, n.Cluster.Leave(t.Context())) },
@@ -161,6 +164,7 @@ func TestMemberCatchesUpOnTheEndOfALongPartition(t *testing.T) {
 }
 
 func TestBacklogIsAcceptedAfterAFloodFromAnotherSender(t *testing.T) {
+	testwait.LongOnly(t)
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, false)
 		nodes := w.members(3, withoutRelays)
@@ -177,6 +181,7 @@ func TestBacklogIsAcceptedAfterAFloodFromAnotherSender(t *testing.T) {
 }
 
 func TestRepairsLeaveGossipCapacityForLeaves(t *testing.T) {
+	testwait.LongOnly(t)
 	simulate(t, func(t *testing.T, w *world) {
 		nodes := w.members(4, withoutRelays)
 		leaf := w.leaf("leaf")
@@ -190,6 +195,7 @@ func TestRepairsLeaveGossipCapacityForLeaves(t *testing.T) {
 }
 
 func TestMemberCatchesUpAfterAPartition(t *testing.T) {
+	testwait.LongOnly(t)
 	simulate(t, func(t *testing.T, w *world) {
 		nodes := w.members(4)
 		w.Cut("node3")
@@ -201,6 +207,7 @@ func TestMemberCatchesUpAfterAPartition(t *testing.T) {
 }
 
 func TestNewMemberGetsOnlyLaterMessages(t *testing.T) {
+	testwait.LongOnly(t)
 	simulate(t, func(t *testing.T, w *world) {
 		nodes := w.members(3)
 		w.burst(nodes[0], 500)
@@ -217,6 +224,7 @@ func TestNewMemberGetsOnlyLaterMessages(t *testing.T) {
 
 // Members that stay up receive every message from senders that stay up, and no node receives a duplicate.
 func TestRandomFaultsLoseNothing(t *testing.T) {
+	testwait.LongOnly(t)
 	random := testwait.Rand("broadcast faults")
 	simulate(t, func(t *testing.T, w *world) {
 		nodes := w.members(8)

@@ -31,6 +31,7 @@ func TestThreeNodesCarryThousandsPerSecond(t *testing.T) {
 }
 
 func TestEveryMemberGetsEveryMessage(t *testing.T) {
+	testwait.LongOnly(t)
 	length := testwait.Size(2*time.Second, 20*time.Second)
 	workloads := map[string]func(*world, []*parley.Node){
 		"one sender":  func(w *world, nodes []*parley.Node) { w.offer(100, length, nodes[0]) },
@@ -98,6 +99,7 @@ func TestSenderOnASlowLinkIsRefusedInsteadOfLosingMessages(t *testing.T) {
 }
 
 func TestSlowLinkDelaysNoOtherMember(t *testing.T) {
+	testwait.LongOnly(t)
 	simulate(t, func(t *testing.T, w *world) {
 		nodes := w.members(4)
 		sender, slow := nodes[0], nodes[3]
@@ -121,6 +123,7 @@ func TestSlowLinkDelaysNoOtherMember(t *testing.T) {
 }
 
 func TestHungHandlerDelaysNoOtherMember(t *testing.T) {
+	testwait.LongOnly(t)
 	simulate(t, func(t *testing.T, w *world) {
 		hung := w.start("hung", func(cfg *parley.Config) {
 			cfg.BroadcastHandler = broadcast.HandlerFunc(func(ctx context.Context, _ broadcast.Message) error {
@@ -139,6 +142,7 @@ func TestHungHandlerDelaysNoOtherMember(t *testing.T) {
 }
 
 func TestFloodDoesNotDelayMembershipChanges(t *testing.T) {
+	testwait.LongOnly(t)
 	simulate(t, func(t *testing.T, w *world) {
 		nodes := w.members(4)
 		leaf := w.leaf("leaf")

@@ -11,10 +11,12 @@ import (
 	"github.com/parley-mesh/parley/broadcast"
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/unicast"
 )
 
 func TestHomesForwardToTheirLeaves(t *testing.T) {
+	testwait.LongOnly(t)
 	simulate(t, func(t *testing.T, w *world) {
 		nodes := append(w.members(3), w.leaf("leaf1"), w.leaf("leaf2"))
 		w.burst(nodes[0], 1000)
@@ -63,6 +65,7 @@ func (w *world) open(name string, hasMessenger bool, gossipOf func(*cluster.Node
 }
 
 func TestNodesWithOtherComponentsReceiveHeavyTraffic(t *testing.T) {
+	testwait.LongOnly(t)
 	simulate(t, func(t *testing.T, w *world) {
 		nodes := w.members(2)
 		plain := func(n *cluster.Node) broadcast.Gossip { return n }

@@ -11,6 +11,7 @@ import (
 
 	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/internal/testutil/simnet"
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
 // sensors starts leaves that have each published a reading.
@@ -58,6 +59,7 @@ func (w *world) collector(gap time.Duration) (_ *node, syns *atomic.Int64) {
 }
 
 func TestSlowCollectorIsNotStormed(t *testing.T) {
+	testwait.LongOnly(t)
 	simulate(t, func(t *testing.T, w *world) {
 		w.quiet = true
 		w.members(3)
@@ -84,6 +86,7 @@ func TestSlowCollectorIsNotStormed(t *testing.T) {
 }
 
 func TestLargeFleetSpreadsItsFirstFetches(t *testing.T) {
+	testwait.LongOnly(t)
 	simulate(t, func(t *testing.T, w *world) {
 		w.quiet = true
 		w.members(1)
@@ -107,6 +110,7 @@ func TestLargeFleetSpreadsItsFirstFetches(t *testing.T) {
 }
 
 func TestNewCollectorDialsFewPublishers(t *testing.T) {
+	testwait.LongOnly(t)
 	simulate(t, func(t *testing.T, w *world) {
 		w.quiet = true
 		w.members(1)
@@ -141,6 +145,7 @@ func TestLeafReconnectsPromptlyAfterCollectorOutage(t *testing.T) {
 }
 
 func TestFewPublishersInALargeFleetConfirmPromptly(t *testing.T) {
+	testwait.LongOnly(t)
 	simulate(t, func(t *testing.T, w *world) {
 		w.largeFleet()
 		w.sensors(40)

@@ -149,6 +149,7 @@ func measureCrowd(t *testing.T, memberCount, leafCount int) (f crowdFigures) {
 // PARLEY_TEST_COUNT sets the number of leaves in the large run. A thousand need about 15 GB and twenty minutes,
 // because each verifies every other's certificate.
 func TestCrowdVanishesAndReturns(t *testing.T) {
+	testwait.LongOnly(t)
 	members, few, many := testwait.Size(4, 10), testwait.Size(20, 30), testwait.Size(40, 150)
 	if size := testwait.Count(0); size > 0 {
 		members, few, many = 10, size/10, size
@@ -170,6 +171,7 @@ func TestCrowdVanishesAndReturns(t *testing.T) {
 
 // An idle leaf does not keep contacting members that accept no leaves or have failed.
 func TestIdleLeafIsQuiet(t *testing.T) {
+	testwait.LongOnly(t)
 	for _, homes := range []int{1, 2} {
 		t.Run(fmt.Sprint(homes, " homes"), func(t *testing.T) {
 			simulate(t, func(t *testing.T, w *world) {

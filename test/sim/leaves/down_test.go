@@ -10,6 +10,7 @@ import (
 
 	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/internal/wiring"
 )
 
@@ -45,6 +46,7 @@ func (w *world) takeDown() {
 }
 
 func TestAllNodesAgreeOnWhoIsDown(t *testing.T) {
+	testwait.LongOnly(t)
 	simulate(t, func(t *testing.T, w *world) {
 		hubs := w.members(2)
 		running, away := w.leaf("running"), w.leaf("away", trackAll)

@@ -6,9 +6,12 @@ import (
 	"context"
 	"testing"
 	"time"
+
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
 func TestGroupCallsInALargeFleetAvoidAStalledMember(t *testing.T) {
+	testwait.LongOnly(t)
 	simulate(t, func(t *testing.T, w *world) {
 		must(t, w.largeFleet().Enter("workers"))
 		worker, _ := w.collector(0)

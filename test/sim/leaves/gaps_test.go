@@ -16,6 +16,7 @@ import (
 	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/net/underlay"
 	"github.com/parley-mesh/parley/internal/testutil/simnet"
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
 // A site has two leaves whose homes are hub0 and hub1, and a member that accepts no leaves.
@@ -69,6 +70,7 @@ func TestHomeIsKilled(t *testing.T) {
 // The gap is longest if the home has just answered a heartbeat, so the test partitions it at several points of the
 // heartbeat interval.
 func TestHomeGoesSilent(t *testing.T) {
+	testwait.LongOnly(t)
 	for delay := time.Duration(0); delay < 2*time.Second; delay += 500 * time.Millisecond {
 		simulate(t, func(t *testing.T, w *world) {
 			s := w.site()
@@ -109,6 +111,7 @@ func TestLeafReplacesBothLostHomes(t *testing.T) {
 
 // A leaf must not keep waiting on its unresponsive former homes while another member is reachable.
 func TestLeafFindsTheOneMemberThatAnswers(t *testing.T) {
+	testwait.LongOnly(t)
 	for i := range 3 {
 		t.Run(fmt.Sprint(i), func(t *testing.T) {
 			simulate(t, func(t *testing.T, w *world) {
@@ -142,6 +145,7 @@ func TestLeafMoves(t *testing.T) {
 }
 
 func TestLeafWakesElsewhere(t *testing.T) {
+	testwait.LongOnly(t)
 	for name, moves := range map[string]bool{"elsewhere": true, "in place": false} {
 		t.Run(name, func(t *testing.T) {
 			simulate(t, func(t *testing.T, w *world) {
@@ -188,6 +192,7 @@ func TestMemberWithoutIdentityMoves(t *testing.T) {
 
 // A host may have its new address some seconds before its switch forwards anything.
 func TestMemberMovesBeforeTheNetworkWorks(t *testing.T) {
+	testwait.LongOnly(t)
 	for name, change := range map[string]func(*parley.Config){
 		"with identities": func(*parley.Config) {},
 		"without":         func(cfg *parley.Config) { cfg.Cluster.Security = nil },
@@ -260,6 +265,7 @@ func TestSilentLeafFails(t *testing.T) {
 }
 
 func TestSlowLeafIsNotDead(t *testing.T) {
+	testwait.LongOnly(t)
 	for name, link := range map[string]simnet.Fault{
 		"thin":  {Rate: 250_000, Buffer: 2 * time.Second},
 		"far":   {Latency: 300 * time.Millisecond},

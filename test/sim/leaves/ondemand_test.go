@@ -20,6 +20,7 @@ import (
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/testutil/simnet"
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/outbox"
 )
 
@@ -75,6 +76,7 @@ func forEachViewer(t *testing.T, test func(t *testing.T, w *world, viewer *node,
 }
 
 func TestLeafIsTrackedOnlyWhileItIsUsed(t *testing.T) {
+	testwait.LongOnly(t)
 	forEachViewer(t, func(t *testing.T, w *world, viewer *node, _ []*node) {
 		w.wantTracked(viewer)
 		for range 2 {
@@ -250,6 +252,7 @@ func TestLeafWithoutAHomeDoesNotCallALeafUnknown(t *testing.T) {
 }
 
 func TestNeighborsFirstTalkWhileTheirUplinkIsDown(t *testing.T) {
+	testwait.LongOnly(t)
 	simulate(t, func(t *testing.T, w *world) {
 		w.members(6)
 		w.office = w.net.AddSite(netip.MustParseAddr("203.0.113.2"), simnet.NATDrops)
@@ -282,6 +285,7 @@ func TestNeighborsFirstTalkWhileTheirUplinkIsDown(t *testing.T) {
 }
 
 func TestMapsOnDemand(t *testing.T) {
+	testwait.LongOnly(t)
 	tests := map[string]struct {
 		options      cluster.MapOptions
 		onTheMember  bool
@@ -322,6 +326,7 @@ func TestMapsOnDemand(t *testing.T) {
 
 // The traffic that a leaf spends on its member list does not grow with the number of leaves.
 func TestCostOfALeafDoesNotDependOnTheFleet(t *testing.T) {
+	testwait.LongOnly(t)
 	type cost struct{ start, churn int64 }
 	measure := func(size int) (c cost) {
 		simulate(t, func(t *testing.T, w *world) {
@@ -350,6 +355,7 @@ func TestCostOfALeafDoesNotDependOnTheFleet(t *testing.T) {
 }
 
 func TestLeafWithTooManySelectorsTracksAllLeaves(t *testing.T) {
+	testwait.LongOnly(t)
 	for prefix, count := range map[string]int{"name": 3000, "@group": 300} {
 		t.Run(prefix, func(t *testing.T) {
 			simulate(t, func(t *testing.T, w *world) {

@@ -16,6 +16,7 @@ import (
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/internal/testutil/simnet"
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/unicast"
 )
@@ -117,6 +118,7 @@ func TestObserverWithoutHomesListsTheMembersThatAreDown(t *testing.T) {
 
 // A server whose peers have all expired remembers member addresses but no records, just like a former leaf.
 func TestLastServerIsNotMistakenForALeafAfterARestart(t *testing.T) {
+	testwait.LongOnly(t)
 	dir := t.TempDir()
 	simulate(t, func(t *testing.T, w *world) {
 		withData := func(cfg *parley.Config) { cfg.DataDir, cfg.Seeds = dir, nil }
@@ -161,6 +163,7 @@ func TestFormerLeafKeepsItsPartialViewAcrossOfflineRestarts(t *testing.T) {
 }
 
 func TestObserverThatReachesSomeHomes(t *testing.T) {
+	testwait.LongOnly(t)
 	for _, lost := range []int{1, 2} {
 		simulate(t, func(t *testing.T, w *world) {
 			till := func(cfg *parley.Config) { cfg.Cluster.Tags = map[string]string{"role": "till"} }

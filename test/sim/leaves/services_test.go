@@ -12,6 +12,7 @@ import (
 
 	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/pubsub"
 )
 
@@ -32,6 +33,7 @@ func wantHandled(t *testing.T, from *node, topic string, want int) {
 // Idle leaves must not be chosen as rendezvous nodes, although here they would rank first by hash and some are older
 // than a member.
 func TestIdleLeavesAreNotContacted(t *testing.T) {
+	testwait.LongOnly(t)
 	for _, count := range []int{3, 12} { // a small cluster, and a large one
 		t.Run(fmt.Sprint(count), func(t *testing.T) {
 			simulate(t, func(t *testing.T, w *world) {
@@ -82,6 +84,7 @@ func TestPublishingLeafFindsSubscribingLeaf(t *testing.T) {
 }
 
 func TestLeafCatchesUpWithARotation(t *testing.T) {
+	testwait.LongOnly(t)
 	for members := 1; members <= 3; members++ {
 		for _, starter := range []string{"hub0", "awake"} {
 			t.Run(fmt.Sprint(members, " members, by ", starter), func(t *testing.T) {
@@ -126,6 +129,7 @@ func TestLeafAdoptsAKeyRotatedOnlyAtMembers(t *testing.T) {
 
 // Other nodes get the same results for an unresponsive leaf as for a failed member.
 func TestSleepingLeafIsLikeAFailedMember(t *testing.T) {
+	testwait.LongOnly(t)
 	for _, subscribes := range []bool{false, true} {
 		var outcomes [2][]string
 		for i, isLeaf := range []bool{false, true} {

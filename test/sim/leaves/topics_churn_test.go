@@ -18,6 +18,7 @@ import (
 // Once Known has returned, a receipt either lists the subscriber or reports that it is incomplete, even while servers
 // restart and control connections break.
 func TestReceiptsAreTrueWhileHomesRestart(t *testing.T) {
+	testwait.LongOnly(t)
 	simulate(t, func(t *testing.T, w *world) {
 		rnd := testwait.Rand(t.Name())
 		hubs := w.members(3)

@@ -16,11 +16,13 @@ import (
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/testutil/simnet"
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/pubsub"
 	"github.com/parley-mesh/parley/unicast"
 )
 
 func TestPublishersContactOnlyMatchingNodes(t *testing.T) {
+	testwait.LongOnly(t)
 	for _, servers := range []int{1, 3} {
 		for _, collectorIsLeaf := range []bool{false, true} {
 			t.Run(fmt.Sprint(servers, " servers, leaf collector ", collectorIsLeaf), func(t *testing.T) {
@@ -87,6 +89,7 @@ func TestSubscriptionAfterRollingRestartDialsNoLeaf(t *testing.T) {
 
 // The homes are farther from each other than from their leaves, so only the barrier orders the two declarations.
 func TestFirstPublishRacesFirstSubscription(t *testing.T) {
+	testwait.LongOnly(t)
 	simulate(t, func(t *testing.T, w *world) {
 		hubs := w.members(6)
 		devices := w.subscribers(10)
@@ -125,6 +128,7 @@ func (w *world) pairWithoutCommonHome(leaves []*node) (a, b *node) {
 }
 
 func TestPublishingLeafFollowsMatchingChanges(t *testing.T) {
+	testwait.LongOnly(t)
 	simulate(t, func(t *testing.T, w *world) {
 		w.members(3)
 		devices := w.subscribers(3)
@@ -161,6 +165,7 @@ func TestPublishingLeafFollowsMatchingChanges(t *testing.T) {
 }
 
 func TestManyUniqueTopicsAvoidARoundTripEach(t *testing.T) {
+	testwait.LongOnly(t)
 	simulate(t, func(t *testing.T, w *world) {
 		hubs := w.members(3)
 		devices := w.subscribers(40)
@@ -216,6 +221,7 @@ func TestFirstMessageWaitsForAnOverloadedCollector(t *testing.T) {
 }
 
 func TestPublishersOfALargeFleetConfirmANewCollectorUnasked(t *testing.T) {
+	testwait.LongOnly(t)
 	simulate(t, func(t *testing.T, w *world) {
 		const publishers = 280
 		collector := w.members(1)[0]
@@ -287,6 +293,7 @@ func TestDeclarationsOutliveRestartOfAllHomes(t *testing.T) {
 }
 
 func TestSleepingLeavesMissNothingSilently(t *testing.T) {
+	testwait.LongOnly(t)
 	simulate(t, func(t *testing.T, w *world) {
 		hubs := w.members(3)
 		devices := w.subscribers(3)

@@ -16,6 +16,7 @@ import (
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/testutil/simnet"
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/pubsub"
 	"github.com/parley-mesh/parley/unicast"
@@ -79,6 +80,7 @@ type view struct {
 }
 
 func TestResultsMatchWhatHandlersReceived(t *testing.T) {
+	testwait.LongOnly(t)
 	for _, kind := range callerKinds {
 		for _, state := range targetStates {
 			t.Run(kind.name+"/"+state.name, func(t *testing.T) {

@@ -12,6 +12,7 @@ import (
 	"github.com/parley-mesh/parley/internal/net/sockerr"
 	"github.com/parley-mesh/parley/internal/net/underlay"
 	"github.com/parley-mesh/parley/internal/testutil/simnet"
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/test/tools/internet"
 	"github.com/parley-mesh/parley/unicast"
@@ -114,6 +115,7 @@ func TestUnresponsiveRelayDelaysARefusedDialOnlyBriefly(t *testing.T) {
 }
 
 func TestBastionIsFoundAmongManyMembers(t *testing.T) {
+	testwait.LongOnly(t)
 	internet.Simulate(t, func(_ *testing.T, w *world) {
 		site, _ := vpc(w, 2)
 		inner := w.Nodes[1]
@@ -131,6 +133,7 @@ func TestBastionIsFoundAmongManyMembers(t *testing.T) {
 
 // Most of the members that the laptop could ask for a dial-back are at the site that it has left.
 func TestMemberThatLeavesItsSiteSoonBecomesALeaf(t *testing.T) {
+	testwait.LongOnly(t)
 	internet.Simulate(t, func(_ *testing.T, w *world) {
 		office, _ := vpc(w, 8)
 		office.Forward(cluster.DefaultPort, netip.MustParseAddrPort("10.0.0.1:7946"))

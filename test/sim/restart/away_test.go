@@ -10,6 +10,7 @@ import (
 
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/internal/friend"
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
 func tagged(m *machine) { m.cfg.Tags = map[string]string{"role": "web"} }
@@ -228,6 +229,7 @@ func TestMemberThatNeverReturnsStaysMissingThroughRestarts(t *testing.T) {
 }
 
 func TestScaledInSeedIsNotDeadAfterARestart(t *testing.T) {
+	testwait.LongOnly(t)
 	simulate(t, func(t *testing.T, w *world) {
 		seeds := w.cluster(2, withFiles)
 		member := w.run("member", withFiles, withDataDir, retrying(seeds[0]), retrying(seeds[1]))

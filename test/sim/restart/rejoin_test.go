@@ -47,6 +47,7 @@ func TestMemberThatLeftIsFoundAfterItsEntryHasExpired(t *testing.T) {
 }
 
 func TestClusterThatBootsInTwoGroupsReunites(t *testing.T) {
+	testwait.LongOnly(t)
 	simulate(t, func(t *testing.T, w *world) {
 		var all []*machine
 		for i := range 6 {
@@ -163,6 +164,7 @@ func TestLeafKeepsAHomeAtTheAddressOfAFailedMember(t *testing.T) {
 
 // A node behind a firewall loses its link at successive stages of its join.
 func TestInterruptedJoinLeavesNoUnreachableMember(t *testing.T) {
+	testwait.LongOnly(t)
 	simulate(t, func(t *testing.T, w *world) {
 		server := w.run("server", withFiles)
 		for i := range 60 { // makes the member list span several TCP segments
@@ -204,6 +206,7 @@ func TestInterruptedJoinLeavesNoUnreachableMember(t *testing.T) {
 }
 
 func TestIdleTrafficAfterAScaleIn(t *testing.T) {
+	testwait.LongOnly(t)
 	simulate(t, func(t *testing.T, w *world) {
 		all := w.cluster(3)
 		traffic := func() (bytes int) {

@@ -112,7 +112,7 @@ func TestSeeds(t *testing.T) {
 		t.Logf("%v\n%s", out.Report, table([]outcome{out}))
 		return
 	}
-	seeds, rounds := testwait.Size(6, 40), shortRounds
+	seeds, rounds := testwait.Size(3, 40), shortRounds
 	if n := testwait.Count(0); n > 0 {
 		seeds, rounds = n, *seedRounds
 	} else {

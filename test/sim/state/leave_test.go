@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley"
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/parleytest"
 	"github.com/parley-mesh/parley/unicast"
 )
@@ -229,6 +230,7 @@ func TestTwoNodesHandManyMapsOver(t *testing.T) {
 }
 
 func TestManyDistantNodesHandOverToRemainingNode(t *testing.T) {
+	testwait.LongOnly(t)
 	simulate(t, func(t *testing.T, w *world) {
 		nodes := w.startAll(20)
 		must(t, nodes[0].flags.Set("k", "v"))

@@ -27,6 +27,7 @@ func liveHeapKiB() uint64 {
 // The long form passes ten million logins through two nodes with data directories, while one watcher is stalled. The
 // test measures the process's heap, so it must not run in parallel with others.
 func TestKeyChurnDoesNotGrowMemory(t *testing.T) {
+	testwait.LongOnly(t)
 	for name, options := range map[string]parley.MapOptions{"aged": aMinute, "owned": ownedKeys} {
 		t.Run(name, func(t *testing.T) {
 			dir := t.TempDir()

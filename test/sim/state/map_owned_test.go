@@ -11,6 +11,7 @@ import (
 
 	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/parleytest"
 )
 
@@ -129,6 +130,7 @@ func TestObserverOnlyReadsOwnedKeys(t *testing.T) {
 }
 
 func TestBusyOwnedMapTraffic(t *testing.T) {
+	testwait.LongOnly(t)
 	simulate(t, func(t *testing.T, w *world) {
 		w.secure("")
 		w.SetLinks(parleytest.Link{RoundTrip: 120 * time.Millisecond})

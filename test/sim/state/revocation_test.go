@@ -18,6 +18,7 @@ import (
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/friend"
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/parleytest"
 )
 
@@ -37,6 +38,7 @@ func haveRevocations(entries int, nodes ...*parley.Node) func() bool {
 }
 
 func TestRevocationSpreadsAutomatically(t *testing.T) {
+	testwait.LongOnly(t)
 	simulate(t, func(t *testing.T, w *world) {
 		w.secure("node:* request *\n") // nobody may write a state
 		a, b, away, thief := w.bare("a"), w.bare("b"), w.bare("away"), w.bare("thief")

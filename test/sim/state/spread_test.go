@@ -10,10 +10,12 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley"
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/parleytest"
 )
 
 func TestChangeReachesAllNodesOnceWithoutRepair(t *testing.T) {
+	testwait.LongOnly(t)
 	simulate(t, func(t *testing.T, w *world) {
 		nodes := w.startAll(24)
 		for i, writer := range nodes[:3] {

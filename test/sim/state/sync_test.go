@@ -14,6 +14,7 @@ import (
 
 	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/parleytest"
 )
 
@@ -208,6 +209,7 @@ func TestSyncedWaitsForTheFirstAttemptOfRetryJoin(t *testing.T) {
 }
 
 func TestJoinerWithManyStatesDoesNotFloodItsPeer(t *testing.T) {
+	testwait.LongOnly(t)
 	simulate(t, func(t *testing.T, w *world) {
 		const count = 300
 		shareAll := func(n node) (all []*parley.Map[int]) {

@@ -15,6 +15,7 @@ import (
 	"github.com/parley-mesh/parley/internal/auth/trust"
 	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/testutil/simnet"
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
 // fleet starts three servers, and leaves that save power and track other leaves on demand.
@@ -84,6 +85,7 @@ func (w *world) haveOneCharter(all ...*machine) {
 }
 
 func TestLeafGetsOnlyTheChangeAndOnlyOnce(t *testing.T) {
+	testwait.LongOnly(t)
 	simulate(t, func(t *testing.T, w *world) {
 		servers, leaves := w.fleet(8)
 		w.inviteMany(servers[0], 1000) // too large for the control connections
@@ -117,6 +119,7 @@ func TestMemberGetsOnlyTheChange(t *testing.T) {
 }
 
 func TestLeafThatWasOfflineGetsOnlyTheChanges(t *testing.T) {
+	testwait.LongOnly(t)
 	simulate(t, func(t *testing.T, w *world) {
 		servers, leaves := w.fleet(1)
 		w.inviteMany(servers[0], 1000)

@@ -10,6 +10,7 @@ import (
 
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/friend"
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
 func (m *machine) isRefusedByMajority() bool {
@@ -17,6 +18,7 @@ func (m *machine) isRefusedByMajority() bool {
 }
 
 func TestRevocationReportsCountOnlyIfHalfOfTheMembersAgree(t *testing.T) {
+	testwait.LongOnly(t)
 	simulate(t, func(t *testing.T, w *world) {
 		a := w.withFiles("a", identity.Leaf{}).on()
 		start := func(name string) *machine { return w.withFiles(name, identity.Leaf{}, a).on() }

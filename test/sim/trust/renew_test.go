@@ -16,6 +16,7 @@ import (
 // 30-day certificates down to two minutes, and the other uses real lifetimes and nodes that are mostly off.
 
 func TestThreeYearsOfRenewals(t *testing.T) {
+	testwait.LongOnly(t)
 	simulate(t, func(t *testing.T, w *world) {
 		const month = 2 * time.Minute
 		w.editor.SetLifetime(month)
@@ -34,6 +35,7 @@ func TestThreeYearsOfRenewals(t *testing.T) {
 }
 
 func TestThreeYearsWithRealLifetimes(t *testing.T) {
+	testwait.LongOnly(t)
 	simulate(t, func(t *testing.T, w *world) {
 		all := w.createCluster("a", "b")
 		all = append(all, w.invited(w.invite("plain", all[0])).on())

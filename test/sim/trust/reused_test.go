@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
 // replaceWithForeignNode stops a member and starts a node of another CA at its address. It counts the dials to that
@@ -40,6 +41,7 @@ func (w *world) replaceWithForeignNode(old *machine, isGraceful, hasCharter bool
 }
 
 func TestAddressOfAnotherCAIsNoLongerDialed(t *testing.T) {
+	testwait.LongOnly(t)
 	for name, c := range map[string]struct{ isGraceful, hasCharter bool }{
 		"left": {true, true}, "crashed": {false, true}, "left, and the new node has a manually issued certificate": {true, false},
 	} {

@@ -9,6 +9,7 @@ import (
 
 	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/parleytest"
 	"github.com/parley-mesh/parley/unicast"
 )
@@ -32,6 +33,7 @@ func TestLargeCallCrossesLowBandwidthLinkBehindRelay(t *testing.T) {
 }
 
 func TestSaturatedRelayAcceptsNewConnections(t *testing.T) {
+	testwait.LongOnly(t)
 	for _, slowTo := range []string{"a", "b"} {
 		t.Run("slow between the relay and "+slowTo, func(t *testing.T) {
 			simulate(t, func(t *testing.T, w *world) {

@@ -59,6 +59,7 @@ func planPartition(random *rand.Rand) plannedPartition {
 }
 
 func TestEveryWaitingCallFlowsSoonAfterARepair(t *testing.T) {
+	testwait.LongOnly(t)
 	for i := range uint64(testwait.Count(testwait.Size(30, 300))) {
 		seed := testwait.Seed() + i
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
