@@ -90,7 +90,8 @@ func (n *Node) serve(ctx context.Context, ready func(context.Context) error) err
 
 // Join makes the node visible and joins the cluster. It returns once a seed has accepted the node, or once
 // every seed has been tried without a response. Join therefore also succeeds on the first node of a cluster.
-// Seeds are retried in the background.
+// Seeds are retried in the background. Until one responds or another node joins, calls whose result depends on the
+// rest of the cluster fail with [cluster.ErrNotFetched].
 //
 // In a cluster of up to 100 members, Join also waits, for less than a second, until every live member lists the
 // node. Broadcasts that start afterwards include it. See [cluster.Node.Join].

@@ -84,8 +84,8 @@
 // The [Member] type covers both members and leaves, which are nodes that cannot accept inbound connections.
 // Observers, which are short-lived clients, are never listed.
 //
-// Lookups and member lists are served from memory and never wait for the network. See [Config.FetchOnDemand]
-// for large clusters.
+// Lookups and member lists are served from memory and never wait for the network. A lookup whose
+// answer has not arrived yet returns [ErrNotFetched], and calls that take a context wait for it.
 //
 // # Service discovery
 //

@@ -22,9 +22,9 @@ var (
 	ErrLeft = errors.New("node has left the cluster")
 	// ErrNoService means that the member is alive but does not offer the service.
 	ErrNoService = errors.New("no such service")
-	// ErrNotFetched means that the result depends on services or leaves that are still being fetched; see
-	// Config.FetchOnDemand and Config.LeavesOnDemand. A leaf without a home cannot ask the cluster, so it returns
-	// this error instead of ErrUnknownNode or ErrEmptyGroup; see LookupError.NoHome.
+	// ErrNotFetched means that the result depends on data that this node does not have yet: a member's services (see
+	// Node.Advertise) or, with Config.LeavesOnDemand, a leaf's record. A node that has reached none of its seeds, or a
+	// leaf without a home, returns this error instead of ErrUnknownNode or ErrEmptyGroup; see LookupError.NoHome.
 	ErrNotFetched = await.ErrNotFetched
 
 	// ErrFailed means that the member stopped responding. The error has a method NodeFailed() bool that returns true,
@@ -165,9 +165,9 @@ type LookupError struct {
 	// For ErrUnknownNode, ErrFailed, ErrEmptyGroup and ErrNotFetched: set if peers reject this node's certificate,
 	// which is then the likely cause.
 	Refusal Refusal
-	// For ErrFailed and ErrNotFetched: set if this node cannot query the cluster. This node is then either a leaf
-	// without a home, which lists unreachable nodes as failed, or an observer that cannot reach the members that would
-	// know.
+	// For ErrFailed and ErrNotFetched: set if this node cannot query the cluster. This node is then a leaf without
+	// a home, which lists unreachable nodes as failed, an observer that cannot reach the members that would know, or a
+	// node that has reached none of its seeds.
 	NoHome bool
 	// For ErrUnknownNode and ErrEmptyGroup: live nodes and groups with similar names, closest match first. In a large
 	// cluster, the list may be omitted while many lookups fail.
@@ -200,7 +200,7 @@ func (e *LookupError) Reason() string {
 		return fmt.Sprintf("cannot look it up, because %s %s", e.Refusal.Node, e.Refusal.Reason)
 	case e.Refusal.Node != "":
 		return fmt.Sprintf("%v, or only appears so because %s %s", e.Err, e.Refusal.Node, e.Refusal.Reason)
-	case errors.As(e.Err, new(wiring.ObserverGap)):
+	case errors.As(e.Err, new(wiring.ObserverGap)), errors.As(e.Err, new(*wiring.NotJoinedError)):
 		return fmt.Sprintf("cannot look it up, because %v", e.Err)
 	case e.NoHome:
 		return fmt.Sprintf("cannot look it up, because %v", dial.ErrNoHome)

@@ -21,8 +21,8 @@ import (
 // maxIntroductionTime limits how long an unresponsive member delays a join.
 const maxIntroductionTime = 900 * time.Millisecond
 
-// finishJoin introduces the node to the members after a successful join. A timeout is not an error, because gossip
-// will reach the remaining members.
+// finishJoin introduces the node to the members after a successful join, and fetches their services. A timeout is not
+// an error, because gossip will reach the remaining members.
 func (n *Node) finishJoin(ctx context.Context, err *error) {
 	if *err != nil || n.settings.Observer || n.isLeaf() || len(n.membersToMeet()) == 0 {
 		return
@@ -36,6 +36,7 @@ func (n *Node) finishJoin(ctx context.Context, err *error) {
 		<-n.joiner.introducing
 	case <-ctx.Done():
 	}
+	n.catalog.prefetchAfterJoin(ctx)
 	if n.stopping() {
 		*err = n.closedError("join")
 	}

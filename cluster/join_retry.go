@@ -77,7 +77,11 @@ func (j *joiner) rejoin() {
 			continue
 		}
 		n.expire()
+		wasWaiting := j.checkJoined() != nil
 		round := j.retry(n.ctx)
+		if wasWaiting && j.checkJoined() == nil {
+			n.view.noteChange() // the member list does not change if the seeds turn out to be this node
+		}
 		// Do not reset the backoff in a large cluster, where rounds are expensive. A departure still resets it through
 		// rejoinNow.
 		if !round.Busy && n.view.gossiping() <= smallCluster {

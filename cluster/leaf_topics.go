@@ -104,7 +104,7 @@ func (d *topicDirectory) recordStoredLocked(previous, r *roster.Record) {
 func (d *topicDirectory) MayBeHome(r *roster.Record) bool { return mayBeHome(d.node.identity, r) }
 
 func (d *topicDirectory) MayOffer(r *roster.Record, service string) bool {
-	return r.Offer(service) != "" || d.node.catalog.unfetched(r, service)
+	return r.Offer(service) != "" || unfetched(r, service)
 }
 
 // Node.mu is held.

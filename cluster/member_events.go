@@ -146,7 +146,9 @@ type view struct {
 	advanced   await.Notifier // notified when generation increases
 	changed    await.Notifier
 
-	subscribers map[*subscription]struct{} // guarded by Node.mu
+	// Node.mu guards this block.
+	subscribers map[*subscription]struct{}
+	joinedAt    time.Time // when the node last stopped being alone
 }
 
 func newView(n *Node) *view {
@@ -175,7 +177,11 @@ func (v *view) countMembersLocked() {
 	v.members.Store(int64(max(v.node.table.Gossiping(), 1)))
 	wasAlone := v.isAlone()
 	v.alive.Store(int64(v.node.table.Live))
-	if wasAlone && !v.isAlone() && v.node.trust != nil {
+	if !wasAlone || v.isAlone() {
+		return
+	}
+	v.joinedAt = time.Now()
+	if v.node.trust != nil {
 		// Fetch any revocations that this node missed while it was alone, because they may include the new peer.
 		v.node.trust.MarkStale()
 	}

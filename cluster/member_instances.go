@@ -18,9 +18,9 @@ func (a nodeAPI) AwaitServices(ctx context.Context, node string) (since time.Tim
 			return until
 		}
 		since = r.Since
-		// Wait for the node's changed services to be fetched. With FetchOnDemand, the lookup that needs them does that
+		// Wait for the node's changed services to be fetched. Without prefetching, the lookup that needs them does that
 		// instead.
-		if r.Alive() && r.Behind() && !n.settings.FetchOnDemand {
+		if r.Alive() && r.Behind() && n.catalog.prefetches() {
 			until = n.catalog.fetcher.Update(n.ctx, node, r, n.table.Live, true)
 		}
 		return until

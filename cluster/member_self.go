@@ -125,9 +125,7 @@ func (p *publisher) setWithLocked(own servicesync.Own, change func(*codec.Metada
 	change(&md)
 	also := md.Also
 	md.Also = p.fittingAddresses(md)
-	if n.settings.FetchOnDemand {
-		md.SetFilter(own.All, own.Len(), codec.MaxMetadata-p.signingOverhead())
-	}
+	md.SetFilter(own.All, own.Len(), codec.MaxMetadata-p.signingOverhead())
 	encoded, err := md.Append(nil)
 	if err != nil {
 		return err

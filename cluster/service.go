@@ -31,10 +31,9 @@ import (
 // URL with a user name or password is rejected, and the path and query should not contain secrets.
 //
 // The first few services that use ":PORT", tcp:// or tls+tcp:// are carried in the node's gossip metadata, so
-// peers see them as soon as they see the node. Peers fetch the remaining services shortly afterward or, with
-// [Config.FetchOnDemand], when they need them. [Node.WaitForNode] waits for that, and [Node.Providers] yields an
-// update. Fetched services are limited to 4,096 entries and 256 KiB of names and endpoints. Nodes that run earlier
-// versions see only services that use ":PORT", tcp:// or tls+tcp://.
+// peers see them as soon as they see the node. Peers fetch the remaining services shortly afterward.
+// [Node.WaitForNode] waits for that, and [Node.Providers] yields an update. Fetched services are limited to 4,096
+// entries and 256 KiB of names and endpoints.
 //
 // On error, the previously advertised services are unchanged. Errors:
 //   - [*codec.NameError] for an invalid service name or endpoint.

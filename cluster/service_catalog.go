@@ -3,7 +3,6 @@ package cluster
 import (
 	"context"
 	"net"
-	"slices"
 	"time"
 
 	"github.com/parley-mesh/parley/cluster/internal/pace"
@@ -32,7 +31,7 @@ func newCatalog(n *Node) *catalog {
 // is held.
 func (c *catalog) updateFetchLocked(name string, r *roster.Record) {
 	n := c.node
-	c.fetcher.Update(n.ctx, name, r, n.table.Live, !n.settings.FetchOnDemand)
+	c.fetcher.Update(n.ctx, name, r, n.table.Live, c.prefetches())
 }
 
 // streamAnswerRate limits the answers sent over streams to one instance.
@@ -241,70 +240,6 @@ func (c *catalog) noteIfDisallowed(r *roster.Record, service, endpoint string) {
 		n.count(&n.stats.Services.Elsewhere)
 		n.quiet.Warn("ignored a service whose host is not the member's address and is not allowed by Config.Endpoints or EndpointDomains", "peer", r.Name, "service", service, "endpoint", endpoint)
 	}
-}
-
-// The code below implements Config.FetchOnDemand. A lookup that needs a peer's outdated services starts a fetch.
-// Watchers repeat their lookup after each change, so a peer's services are fetched only while something uses them.
-
-func isPast(due time.Time) bool { return !due.IsZero() && !time.Now().Before(due) }
-
-// demandAll starts the necessary fetches for the nodes that match a FetchServices target. It returns the latest fetch
-// deadline, and an ErrNotFetched for the node with that deadline.
-func (c *catalog) demandAll(target, service string) (last time.Time, missing error) {
-	n := c.node
-	if codec.IsGroup(target) {
-		service = groupService(target)
-		target = ""
-		if service == "" {
-			return last, nil // tags are in the metadata
-		}
-	}
-	if !n.settings.FetchOnDemand {
-		return last, nil
-	}
-	n.mu.RLock()
-	defer n.mu.RUnlock()
-	records := n.table.Listed()
-	if target != "" {
-		records = slices.Values([]*roster.Record{n.table.Current(target)})
-	}
-	for r := range records {
-		if due := c.demandLocked(r, service); due.After(last) {
-			missing, last = notFetchedError(r), due
-		}
-	}
-	return last, missing
-}
-
-// demandLocked starts fetching r's services if a lookup of service needs them. An empty service means any service. It
-// returns the fetch's deadline, or the zero time if no fetch is needed. r must be the current record for its name.
-// Node.mu is held.
-func (c *catalog) demandLocked(r *roster.Record, service string) (due time.Time) {
-	if r.Alive() && c.unfetched(r, service) {
-		return c.fetcher.Update(c.node.ctx, r.Name, r, c.node.table.Live, true)
-	}
-	return due
-}
-
-// unfetched reports whether looking up service in r requires a fetch. It is always false without FetchOnDemand, because
-// lookups then use the last fetched services.
-func (c *catalog) unfetched(r *roster.Record, service string) bool {
-	return c.node.settings.FetchOnDemand && r.Behind() && (service == "" || r.Services[service] == "" && r.Filter.MayHave(service))
-}
-
-// followsLocked reports whether a watcher lists r as a provider of service. If so, Lookup returns the last known
-// endpoint while r's services are being fetched. Node.mu is held.
-func (c *catalog) followsLocked(r *roster.Record, service string) bool {
-	for w := range c.watchers {
-		if w.service == service && w.providers[r.Name] == r.Endpoint(service) {
-			return r.Offer(service) != ""
-		}
-	}
-	return false
-}
-
-func notFetchedError(r *roster.Record) error {
-	return &LookupError{Node: r.Name, Instance: r.Instance, Err: ErrNotFetched}
 }
 
 type providerWatcher struct {

@@ -15,7 +15,7 @@ import (
 	"github.com/parley-mesh/parley/internal/friend"
 )
 
-func onDemand(c *Config) { c.FetchOnDemand = true }
+func onDemand(c *Config) { c.wired().NoPrefetch = true }
 
 // overflowService is a service of advertiseMany(20) that does not fit in the metadata. Its port is 20019.
 const overflowService = "name-0019/pub"
@@ -264,9 +264,8 @@ func TestUnfetchedMemberOfGroupFails(t *testing.T) {
 func TestTagsDisplaceServiceFilter(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newPKI(t)
-		n, eager := w.start(t, "node1", onDemand), w.start(t, "node2")
+		n := w.start(t, "node1")
 		advertiseMany(t, n, 30)
-		advertiseMany(t, eager, 30)
 		var sizes []int
 		for size := range 2 * codec.MaxTagValue {
 			tags := map[string]string{"a": strings.Repeat("x", size/2), "b": strings.Repeat("x", size-size/2)}
@@ -275,8 +274,8 @@ func TestTagsDisplaceServiceFilter(t *testing.T) {
 			}
 			sizes = append(sizes, len(n.record(n.key).Filter))
 		}
-		if got := slices.Compact(sizes); got[0] != 32 || got[1] != 31 || got[len(got)-1] != 0 || eager.record(eager.key).Filter != "" {
-			t.Errorf("got filter sizes %v, want 32, 31 and down to 0, and no filter on the eager node", got)
+		if got := slices.Compact(sizes); got[0] != 32 || got[1] != 31 || got[len(got)-1] != 0 {
+			t.Errorf("got filter sizes %v, want 32, 31 and down to 0", got)
 		}
 	})
 }

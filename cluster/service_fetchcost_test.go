@@ -52,7 +52,7 @@ func measureFetching(t *testing.T, size, services int, options ...option) (start
 	return started, after(5 * time.Second), after(5 * time.Second)
 }
 
-// By default, every member fetches the services that do not fit in the metadata. With FetchOnDemand, only their
+// By default, every member fetches the services that do not fit in the metadata. Without prefetching, only their
 // watchers do, plus nodes that get a false positive from the filter. This test bounds both costs, and -v prints them.
 // The long form has 200 nodes.
 func TestCostOfFetching(t *testing.T) {

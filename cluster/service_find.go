@@ -11,7 +11,7 @@ import (
 func (a nodeAPI) FindMemberOffering(ctx context.Context, service string) string {
 	n := a.n
 	for _, r := range n.collect(n.table.Gossipers) {
-		if r.Alive() && n.catalog.unfetched(r, service) {
+		if r.Alive() && unfetched(r, service) {
 			_ = n.FetchServices(ctx, r.Name, service) // a member that does not respond is skipped
 			r = n.current(r.Name)
 		}

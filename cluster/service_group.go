@@ -108,10 +108,10 @@ func groupService(group string) string {
 //
 // Errors:
 //   - A [*LookupError] that wraps [ErrEmptyGroup] and lists groups with similar names.
-//   - [ErrNotFetched], returned together with the members known so far. Once the fetch is overdue (see
-//     [Node.Overdue]), the known members are returned without this error, if there are any. A leaf without
-//     a home always returns this error, because the group may have other members. NoHome is set once the
-//     leaf no longer expects an answer soon.
+//   - [ErrNotFetched], returned together with the members known so far, as may happen just after a join. Once
+//     the fetch is overdue (see [Node.Overdue]), the known members are returned without this error, if there are
+//     any. A node that cannot ask the cluster always returns this error, because the group may have other
+//     members. NoHome is set once the node no longer expects an answer soon.
 //   - [*codec.NameError], [ErrClosed].
 func (n *Node) GroupMembers(group string) ([]string, error) {
 	group = "@" + strings.TrimPrefix(group, "@")
@@ -135,7 +135,7 @@ func (n *Node) GroupMembers(group string) ([]string, error) {
 		// This node may not know all of the group's nodes. If the cause is that it has no home, report that only after
 		// pending service fetches are overdue, because it may still reach nodes on its local network.
 		return names, gap
-	case missing != nil && (len(names) == 0 || time.Now().Before(due)):
+	case missing != nil && (len(names) == 0 || time.Now().Before(due) && !n.catalog.keepsUp()):
 		// A pending fetch may still find more group members.
 		return names, missing
 	case len(claiming) == 0:
@@ -231,7 +231,7 @@ func (a nodeAPI) Expected(group string, leftWithin time.Duration) map[string]err
 	expected := make(map[string]error)
 	service := groupService(group)
 	for _, r := range n.collect(n.table.Listed) {
-		unsure := group != "" && service != "" && n.catalog.unfetched(r, service) && !claimsGroup(r, group)
+		unsure := group != "" && service != "" && unfetched(r, service) && !claimsGroup(r, group)
 		inGroup := group == "" || (unsure || claimsGroup(r, group)) && n.mayEnter(r, group)
 		if inGroup && r.Key != n.key && (r.Status != roster.Left || time.Since(r.Since) <= leftWithin) {
 			n.mu.RLock()

@@ -27,8 +27,7 @@ import (
 // The service must be a full name: one that the node passed to [Node.Advertise], or a built-in name such as
 // "unicast-rep", "rep/rep" or "prices/pub". The package overview lists them under "Service discovery".
 //
-// Errors: [*LookupError], [ErrClosed]. For [ErrNotFetched], see [Config.FetchOnDemand] and [Config.LeavesOnDemand]. A
-// leaf without a home also returns ErrNotFetched for a node that is not in its member list.
+// Errors: [*LookupError], [ErrClosed]. If this node does not know the answer yet, the error matches [ErrNotFetched].
 func (n *Node) Lookup(node, service string) (Endpoint, error) {
 	if node == access.ProbeName {
 		return access.AnswerLookup(service, n.identity)
@@ -208,8 +207,8 @@ const maxProvidersGap = 2 * time.Second
 // reader. Updates of large sets are rate-limited: they are 30 ms apart for 100 nodes, a second apart for
 // 1,000, and never more than two seconds apart.
 //
-// With [Config.FetchOnDemand], the first result waits as [Node.FetchServices] does. Nodes listed by
-// [Node.Overdue] are omitted, and an update follows when one of them responds or goes away.
+// The first result waits as [Node.FetchServices] does. Nodes listed by [Node.Overdue] are omitted, and an update
+// follows when one of them responds or goes away.
 //
 // With [Config.LeavesOnDemand], the node tracks the leaves that offer the service during the iteration. The services
 // "unicast-rep" and "unicast-pull" are exceptions, because nearly every node offers them.
@@ -251,14 +250,14 @@ func (n *Node) Providers(ctx context.Context, service string) iter.Seq[map[strin
 // FetchServices refreshes the services of target. The target is a node name, a group such as "@workers" (meaning every
 // node that may be in it), or empty for all members. If service is not empty, FetchServices skips nodes whose gossip
 // metadata already shows whether they offer that service. With [Config.LeavesOnDemand], it first asks the homes for the
-// leaves of target. If neither that option nor [Config.FetchOnDemand] is set, it fetches nothing.
+// leaves of target.
 //
 // With the LAN profile, it waits for each member until about two seconds after the fetch from that member
 // started. Fetches continue in the background after it returns.
 //
 // Errors: a [*LookupError] with [ErrNotFetched] that identifies a missing member, together with the cause of
-// ctx; [ErrClosed]. On a leaf without a home, the LookupError has NoHome set: the known nodes were refreshed, but
-// target may have others.
+// ctx; [ErrClosed]. If this node cannot ask the cluster, the LookupError has NoHome set: the known nodes were
+// refreshed, but target may have others.
 func (n *Node) FetchServices(ctx context.Context, target, service string) error {
 	partial := n.demand.await(ctx, target, service)
 	if partial != nil && !errors.Is(partial, wiring.ErrPartialView) {
@@ -285,14 +284,13 @@ func (n *Node) FetchServices(ctx context.Context, target, service string) error 
 
 // Overdue returns the live members that might offer service but did not send their services in time. If service is a
 // group such as "@workers", it returns those that might be in the group. [Node.Providers] and [Node.GroupMembers] omit
-// these members. Each value is a [*LookupError] with [ErrNotFetched]. The result is empty unless [Config.FetchOnDemand]
-// is set.
+// these members. Each value is a [*LookupError] with [ErrNotFetched].
 func (n *Node) Overdue(service string) map[string]error {
 	group := ""
 	if codec.IsGroup(service) {
 		group, service = service, groupService(service)
 	}
-	if !n.settings.FetchOnDemand || group != "" && service == "" { // a tag group needs no fetch
+	if group != "" && service == "" { // a tag group needs no fetch
 		return nil
 	}
 	var late []*roster.Record

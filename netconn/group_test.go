@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley"
-	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/netconn"
 	"github.com/parley-mesh/parley/parleytest"
 )
@@ -45,7 +45,9 @@ func wantNames(t *testing.T, got []string, want ...string) {
 
 func TestGroupDialsAreBalancedAndSkipFailedMembers(t *testing.T) {
 	simulate(t, func(t *testing.T, c *parleytest.Cluster) {
-		a := c.Start(parley.Config{Name: "a", Cluster: cluster.Config{FetchOnDemand: true}})
+		cfg := parley.Config{Name: "a"}
+		friend.Of(&cfg.Cluster).NoPrefetch = true
+		a := c.Start(cfg)
 		must(t, start(c, "deaf").Enter("api"))
 		members := startMembers(t, c, "ok1", "ok2", "killed", "vanished", "exited")
 		c.Kill("killed")

@@ -130,7 +130,7 @@ func TestLocalGroupJobsAreLogged(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				nodes, log := parleytest.NewSecured(t), new(logBuffer)
 				hostCfg := parley.Config{Name: "host", Logger: silent}
-				hostCfg.Cluster.FetchOnDemand = true
+				friend.Of(&hostCfg.Cluster).NoPrefetch = true
 				host := nodes.Start(hostCfg)
 				for i := range c.otherServices {
 					must(t, host.Cluster.Advertise(fmt.Sprint("service", i), ":80"))
@@ -143,7 +143,7 @@ func TestLocalGroupJobsAreLogged(t *testing.T) {
 				if c.isLeaf {
 					cfg.Cluster.Leaf = cluster.LeafAlways
 				}
-				cfg.Cluster.FetchOnDemand, cfg.Cluster.LeavesOnDemand = true, true
+				friend.Of(&cfg.Cluster).NoPrefetch, cfg.Cluster.LeavesOnDemand = true, true
 				web := nodes.Start(cfg)
 				for range 10 {
 					_, err := web.Outbox.Put(t.Context(), c.to, "job", nil, outbox.Options{})

@@ -36,8 +36,9 @@ func ReportNode(to *string) CallOption {
 // If the owner's port refuses connections, as after a crash, an [Idempotent] call goes to the key's next owner
 // without waiting for gossip.
 //
-// With cluster.Config.FetchOnDemand, it may not be known yet whether a live node is in the group. If that node
-// would own key, the call waits to find out, and fails with cluster.ErrNotFetched if ctx is done first.
+// It may not be known yet whether a live node is in the group. If that node would own key, the call waits to find
+// out, and fails with cluster.ErrNotFetched if ctx is done first. It fails in the same way on a node that has reached
+// none of its seeds.
 func Owner(key string) CallOption {
 	return option(func(o *callOptions) { o.owner, o.owned = key, true })
 }
@@ -54,9 +55,8 @@ func (m *Messenger) Group(group string) Group { return m.groups.snapshot(group) 
 // Watch yields the current [Group], and then a new one whenever a member is added, is removed or restarts. A
 // slow reader may skip snapshots but always receives the latest. An empty group is yielded like any other.
 //
-// With cluster.Config.FetchOnDemand, Watch waits for missing membership data before each snapshot, as
-// cluster.Node.FetchServices does. If a node does not answer in time, Watch yields another snapshot when that node
-// responds or goes away.
+// Watch waits for missing membership data before each snapshot, as cluster.Node.FetchServices does. If a node does
+// not answer in time, Watch yields another snapshot when that node responds or goes away.
 //
 // The iterator finishes when ctx is done or the node stops. If the name is invalid, it yields a single Group
 // whose Err method reports that.
@@ -208,7 +208,7 @@ func (g *groups) list(group string, names []string) (members []jobs.Member, err 
 		names, err = g.dir.GroupMembers(group)
 	}
 	incomplete := err
-	if errors.Is(err, wiring.ErrPartialView) {
+	if errors.Is(err, wiring.ErrPartialView) && !wiring.IsNotJoined(err) {
 		incomplete = nil // a partial list is enough, because a call needs only one member and no more can be fetched
 	}
 	for _, name := range names {

@@ -22,7 +22,7 @@ const (
 
 // Agent applies the settings of "parley agent" that no flag controls to cfg.
 func Agent(cfg *parley.Config) {
-	cfg.Cluster.FetchOnDemand = true
+	friend.Of(&cfg.Cluster).NoPrefetch = true
 	cfg.Cluster.LeavesOnDemand = true
 	cfg.Mail.MaxMessage = MaxMessage
 	cfg.Broadcast.MaxMessage = MaxMessage

@@ -47,6 +47,10 @@ type Options struct {
 	Interceptor *Interceptor     // nil unless parley.Config.Intercept is set
 	ByTopic     bool             // see parley.Config.OrderByTopic
 
+	// NoPrefetch stops a node from fetching, in the background, the services that do not fit in its peers' metadata.
+	// That saves a query for each pair of nodes. The agent sets it, because it reads services only in calls that can wait.
+	NoPrefetch bool
+
 	// MayDisableStore lets an outbox or inbox open although its file is unusable. Its calls then fail, and its Stats
 	// report the cause. The agent sets this so that it still starts, because it may be the only way to reach its
 	// machine.

@@ -4,6 +4,9 @@ import (
 	"context"
 	"errors"
 	"time"
+
+	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/text/display"
 )
 
 // LeafTracker is the internal API of a *cluster.Node for Config.LeavesOnDemand. A target is the name of a node, a
@@ -22,6 +25,9 @@ type LeafTracker interface {
 
 	// IsCutOff reports whether the node is a leaf without a home, whose lookups return ErrPartialView.
 	IsCutOff() bool
+
+	// CheckJoined returns a *NotJoinedError if the node has seeds, and has reached no other node since it started.
+	CheckJoined() error
 
 	// IsSelective reports whether the node currently omits leaves from its member list.
 	IsSelective() bool
@@ -60,7 +66,28 @@ const (
 
 func (g ObserverGap) Error() string { return string(g) }
 
+// NotJoinedError is the ErrPartialView of a node that has reached none of its seeds. It also matches
+// cluster.ErrNotFetched.
+type NotJoinedError struct{ Seeds []string }
+
+func (e *NotJoinedError) Error() string {
+	return "none of this node's seeds has responded (" + display.Some(e.Seeds) + "), so it knows no other nodes yet; " +
+		"start one of them, or omit the seeds to run alone"
+}
+
+func (e *NotJoinedError) Is(target error) bool {
+	return target == ErrPartialView || target == await.ErrNotFetched
+}
+
+func IsNotJoined(err error) bool {
+	_, ok := errors.AsType[*NotJoinedError](err)
+	return ok
+}
+
 func WhyPartial(err error) string {
+	if notJoined, ok := errors.AsType[*NotJoinedError](err); ok {
+		return notJoined.Error()
+	}
 	if gap, ok := errors.AsType[ObserverGap](err); ok {
 		return string(gap)
 	}
@@ -78,6 +105,7 @@ type HomeLookup interface {
 func (standalone) Track(string) func()                            { return func() {} }
 func (standalone) AwaitTracked(context.Context, string) error     { return nil }
 func (standalone) IsCutOff() bool                                 { return false }
+func (standalone) CheckJoined() error                             { return nil }
 func (standalone) IsSelective() bool                              { return false }
 func (standalone) CountAtHome(context.Context) (NodeCounts, bool) { return NodeCounts{}, false }
 func (standalone) RedialWindow() time.Duration                    { return 0 }

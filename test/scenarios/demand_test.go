@@ -9,12 +9,16 @@ import (
 
 	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/outbox"
 	"github.com/parley-mesh/parley/parleytest"
 	"github.com/parley-mesh/parley/unicast"
 )
 
-var onDemand = cluster.Config{FetchOnDemand: true}
+var onDemand = func() (cfg cluster.Config) {
+	friend.Of(&cfg).NoPrefetch = true
+	return cfg
+}()
 
 // startUnfetchedWorkers starts w1 and w2 in the group "workers". Other services fill their gossip metadata first, so
 // the group is not in it.
@@ -29,7 +33,7 @@ func startUnfetchedWorkers(t *testing.T, c *parleytest.Cluster, h unicast.Handle
 	time.Sleep(time.Minute)
 }
 
-// With FetchOnDemand, the first call to a group finds members whose group entry did not fit in their gossip metadata.
+// Without prefetching, the first call to a group finds members whose group entry did not fit in their gossip metadata.
 func TestFirstCallFetchesTheGroup(t *testing.T) {
 	for name, call := range map[string]func(context.Context, *parley.Node) error{
 		"send": func(ctx context.Context, n *parley.Node) error { return n.Mail.Send(ctx, "@workers", "job", nil) },

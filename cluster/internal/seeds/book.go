@@ -193,6 +193,19 @@ func (b *Book) Waiting() bool {
 	return b.waiting && slices.ContainsFunc(b.seeds, func(e *Entry) bool { return !e.Implicit && !errors.Is(e.Err, ErrSelf) })
 }
 
+// Others returns the seeds that are not known to be this node. It includes the implicit ones only if withImplicit
+// returns true.
+func (b *Book) Others(withImplicit func() bool) (texts []string) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	for _, e := range b.seeds {
+		if !errors.Is(e.Err, ErrSelf) && (!e.Implicit || withImplicit()) {
+			texts = append(texts, e.Text)
+		}
+	}
+	return texts
+}
+
 func (b *Book) Entries() (entries []Entry) {
 	b.mu.Lock()
 	defer b.mu.Unlock()

@@ -11,6 +11,7 @@ import (
 	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/parleytest"
 )
 
@@ -18,7 +19,8 @@ import (
 func TestListsIncludeOverdueNode(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := parleytest.New(t)
-		onDemand := cluster.Config{FetchOnDemand: true}
+		var onDemand cluster.Config
+		friend.Of(&onDemand).NoPrefetch = true
 		front := c.Start(parley.Config{Name: "front", Cluster: onDemand})
 		for _, name := range []string{"w1", "w2"} {
 			w := c.Start(parley.Config{Name: name, Cluster: onDemand})

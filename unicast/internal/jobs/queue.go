@@ -10,6 +10,7 @@ import (
 
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/limit/overload"
+	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/unicast/internal/peer"
 )
 
@@ -30,6 +31,8 @@ type Queue struct {
 	emptied time.Time        // when members became empty
 	partial bool             // the member list may be incomplete, because the Directory is still fetching
 	overdue map[string]error // live nodes whose membership could not be fetched in time
+
+	notJoined error // set while this node has reached no seed, and so cannot tell which member owns a key
 
 	attempts         uint64        // total number of attempts
 	typical          time.Duration // moving median of the latency of successful replies
@@ -81,7 +84,10 @@ func (q *Queue) refreshLocked(now time.Time) {
 	listed := q.s.cfg.Host.Members(q.key.Group, q.names)
 	q.changed, q.overdue = listed.Changed, listed.Overdue
 	q.partial = errors.Is(listed.Err, await.ErrNotFetched)
-	q.empty = nil
+	q.empty, q.notJoined = nil, nil
+	if wiring.IsNotJoined(listed.Err) {
+		q.notJoined = listed.Err
+	}
 	if len(listed.Members) == 0 {
 		q.empty = listed.Err
 	}
