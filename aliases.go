@@ -242,8 +242,14 @@ const (
 //	Handled []string          // with Acked, the nodes whose handlers succeeded
 //	Failed  map[string]error  // nodes and groups that may not have handled the message
 //	Down    []string          // subscribers that are listed as failed
-//	Complete() bool           // false if a subscriber failed or may be unknown, or with Acked, if all are down
+//	Complete() bool           // false if a subscriber failed or may be unknown, or with Acked, if none handled it
 type PublishReceipt = pubsub.Receipt
+
+// BroadcastOption configures [Broadcast]. The only option is [AliveOnly]. It is an alias for [broadcast.Option].
+type BroadcastOption = broadcast.Option
+
+// AliveOnly makes [Broadcast] and [BroadcastTo] ignore nodes that are marked as failed. See [broadcast.AliveOnly].
+const AliveOnly = broadcast.AliveOnly
 
 // BroadcastReceipt reports the result of a [Broadcast] for each member.
 //
@@ -252,7 +258,7 @@ type PublishReceipt = pubsub.Receipt
 //	Handled   []string          // members whose handler succeeded
 //	Failed    map[string]error  // live members that did not handle the message, or may not have
 //	Unreached map[string]error  // members that were down, so nothing was sent to them
-//	Complete() error            // an error if any member failed or was down
+//	Complete() error            // like the error of Broadcast, but also counts members that have just left
 type BroadcastReceipt = broadcast.Receipt
 
 // PutOptions configures a single [Put]. The zero value selects the defaults.

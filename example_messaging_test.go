@@ -161,7 +161,7 @@ func ExampleBroadcast() {
 	for node, err := range receipt.Failed { // live nodes that did not acknowledge
 		fmt.Println("failed on", node, err)
 	}
-	for node, err := range receipt.Unreached { // nodes that are down, which do not cause an error
+	for node, err := range receipt.Unreached { // nodes that have failed or just left
 		fmt.Println("not sent to", node, err)
 	}
 	// Output:

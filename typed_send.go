@@ -31,24 +31,25 @@ func Push(ctx context.Context, n *Node, to, topic string, v any) error {
 	return n.Mail.Push(ctx, to, topic, body)
 }
 
-// Broadcast sends v as JSON to all other live nodes, and returns when each has responded or failed. See
-// [broadcast.Broadcaster.Reliable] for details and errors.
-func Broadcast(ctx context.Context, n *Node, topic string, v any) (BroadcastReceipt, error) {
+// Broadcast sends v as JSON to all other live nodes, and returns when each has responded or failed. It
+// returns an error if a node missed the message, including one that is marked as failed, unless [AliveOnly] is
+// given. See [broadcast.Broadcaster.Reliable] for details.
+func Broadcast(ctx context.Context, n *Node, topic string, v any, opts ...BroadcastOption) (BroadcastReceipt, error) {
 	body, err := codec.JSON{}.Marshal(v)
 	if err != nil {
 		return BroadcastReceipt{}, fmt.Errorf("parley: broadcast on topic %q: %w", topic, err)
 	}
-	return n.Broadcast.Reliable(ctx, topic, body)
+	return n.Broadcast.Reliable(ctx, topic, body, opts...)
 }
 
 // BroadcastTo is like [Broadcast], but sends to all members of a group, such as "@web". That includes n if it
 // is in the group. See [broadcast.Broadcaster.To].
-func BroadcastTo(ctx context.Context, n *Node, group, topic string, v any) (BroadcastReceipt, error) {
+func BroadcastTo(ctx context.Context, n *Node, group, topic string, v any, opts ...BroadcastOption) (BroadcastReceipt, error) {
 	body, err := codec.JSON{}.Marshal(v)
 	if err != nil {
 		return BroadcastReceipt{}, fmt.Errorf("parley: broadcast to %s on topic %q: %w", group, topic, err)
 	}
-	return n.Broadcast.To(ctx, group, topic, body)
+	return n.Broadcast.To(ctx, group, topic, body, opts...)
 }
 
 // Publish queues v as JSON for all subscribers of topic; see [Subscribe]. See [pubsub.Topics.Publish] for

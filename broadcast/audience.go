@@ -21,7 +21,7 @@ func (b *Broadcaster) queryAudience(ctx context.Context, group string) (live []s
 	}
 	to, err := b.knownAudience(ctx, group)
 	switch {
-	case group == "" && err != nil:
+	case group == "" && err != nil, wiring.IsNotJoined(err):
 		return nil, nil, err
 	case b.isObserver():
 		b.fetchDown(ctx, to).addTo(&to)
@@ -42,6 +42,9 @@ func (b *Broadcaster) queryAudience(ctx context.Context, group string) (live []s
 // knownAudience returns the other members of the cluster or of a group. If a group has no live member, it returns the
 // unreached members along with the error.
 func (b *Broadcaster) knownAudience(ctx context.Context, group string) (audience, error) {
+	if err := b.deps.tracker.CheckJoined(); err != nil {
+		return audience{}, err
+	}
 	if group == "" {
 		err := b.deps.tracker.AwaitTracked(ctx, "")
 		if err != nil && !errors.Is(err, wiring.ErrPartialView) {
@@ -54,10 +57,31 @@ func (b *Broadcaster) knownAudience(ctx context.Context, group string) (audience
 	}
 	to, err := b.audienceOf(ctx, group)
 	if err != nil && b.deps.roster != nil {
-		to.unreached = notAmong(nil, b.deps.roster.Expected(group, RestartWindow))
+		to.unreached = b.notAmong(nil, group, b.deps.roster.Expected(group, RestartWindow))
 		to.notePartial(err)
 	}
 	return to, err
+}
+
+// missed returns the unreached entries that make a broadcast fail: nodes that could not be looked up and, unless
+// aliveOnly is set, nodes that have failed.
+func (a *audience) missed(aliveOnly bool) map[string]error {
+	missed := make(map[string]error)
+	for name, err := range a.unreached {
+		if notFetched(err) || errors.Is(err, wiring.ErrPartialView) || !aliveOnly && hasFailed(err) {
+			missed[name] = err
+		}
+	}
+	return missed
+}
+
+// hasFailed reports whether err, an entry of Receipt.Unreached, is for a node that did not leave gracefully.
+func hasFailed(err error) bool {
+	down, ok := errors.AsType[interface {
+		error
+		NodeFailed() bool
+	}](err)
+	return ok && down.NodeFailed()
 }
 
 func (a *audience) notePartial(err error) {

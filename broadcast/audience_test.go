@@ -119,10 +119,15 @@ func TestReceiptAccountsForEveryMemberOnce(t *testing.T) {
 	checkScripts(t, 500, func(t *rapid.T, n *scriptedNode) {
 		var receipt Receipt
 		var err error
+		var options []Option
+		mustReach := oneOf(isDown, wasDownBefore, unfetched)
+		if rapid.Bool().Draw(t, "aliveOnly") {
+			options, mustReach = []Option{AliveOnly}, oneOf(unfetched)
+		}
 		if n.group == "" {
-			receipt, err = n.all.Reliable(t.Context(), "t", nil)
+			receipt, err = n.all.Reliable(t.Context(), "t", nil, options...)
 		} else {
-			receipt, err = n.all.To(t.Context(), n.group, "t", nil)
+			receipt, err = n.all.To(t.Context(), n.group, "t", nil, options...)
 		}
 		wantNames(t, "recipients", n.sentTo, n.live())
 		if n.group != "" && len(n.live()) == 0 {
@@ -150,7 +155,11 @@ func TestReceiptAccountsForEveryMemberOnce(t *testing.T) {
 		wantNames(t, "written", receipt.Written, n.names(n.group, oneOf(lacksMailbox)))
 		wantNames(t, "failed", namesIn(receipt.Failed), n.names(n.group, failed))
 		checkUnreached(t, n, receipt.Unreached, n.names(n.group, leaving))
-		checkResult(t, receipt, err, namesIn(receipt.Failed))
+		missed := slices.DeleteFunc(namesIn(receipt.Unreached), func(name string) bool {
+			m, isNode := n.members[name]
+			return isNode && !mustReach(m.behavior)
+		})
+		checkResult(t, receipt, err, append(missed, namesIn(receipt.Failed)...))
 		checkResult(t, receipt, receipt.Complete(), append(namesIn(receipt.Failed), namesIn(receipt.Unreached)...))
 	})
 }
@@ -198,7 +207,10 @@ func TestMemberReportsTheNodesThatAreDown(t *testing.T) {
 		if !errors.Is(err, wantErr) {
 			t.Fatalf("got %v, want %v", err, wantErr)
 		}
-		wantNames(t, "reply", strings.Fields(string(reply)), want)
+		for _, name := range n.names(n.group, oneOf(justLeft)) {
+			want = append(want, leftMark+name)
+		}
+		wantNames(t, "reply", strings.FieldsFunc(string(reply), func(r rune) bool { return r == '\n' }), want)
 	})
 }
 

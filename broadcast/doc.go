@@ -7,7 +7,7 @@
 //   - [Broadcaster.Reliable] sends to every live member and waits for their handlers.
 //   - [Broadcaster.To] does the same for the members of a group.
 //   - [Broadcaster.BestEffort] queues a small message for all nodes, and does not wait.
-//   - [Receipt] reports the result for each member, and [Receipt.Complete] checks that none was missed.
+//   - [Receipt] reports the result for each member.
 //   - [PartialError] lists the members that failed.
 //   - [Handler] handles each incoming [Message].
 //   - [Broadcaster.Flush] and [Broadcaster.Close] shut down.
@@ -25,8 +25,7 @@
 //	_, err = node.Bootstrap(ctx, seeds...)
 //
 //	err = all.BestEffort("cache.flush", []byte("users"))  // small and unacknowledged
-//	receipt, err := all.Reliable(ctx, "config.new", body) // nil if handled and no live member failed
-//	err = receipt.Complete()                              // nil if, in addition, no member is down
+//	receipt, err := all.Reliable(ctx, "config.new", body) // nil if no member missed it
 //
 // # Reliable broadcasts
 //

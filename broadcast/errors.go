@@ -21,9 +21,7 @@ var (
 	// ErrNoSender means that Open was called without a Sender, so reliable broadcasts are unavailable.
 	ErrNoSender = errors.New("opened without a sender, so only best-effort broadcasts are available")
 	// ErrAlone means that a reliable broadcast had no recipient, because no other member is alive, or
-	// the others are all shutting down.
-	// A program that may run as a single node can ignore it if Receipt.Unreached is empty. Otherwise, the node may
-	// be partitioned from its peers.
+	// the others are all shutting down. A program that may run as a single node can ignore it.
 	ErrAlone = errors.New("no other member is alive")
 	// ErrListedDown is the error in Receipt.Unreached for a member that another member reports as down. It
 	// occurs only on observers.

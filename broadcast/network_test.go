@@ -68,9 +68,14 @@ type fakeNode struct {
 }
 
 var (
-	errDown       = errors.New("node has failed")
-	errNoListener = errors.New("no listener")
+	errDown       error = downError{}
+	errNoListener       = errors.New("no listener")
 )
+
+type downError struct{}
+
+func (downError) Error() string    { return "node has failed" }
+func (downError) NodeFailed() bool { return true }
 
 // A remoteError is how SendReserved reports an error from the receiver's function.
 type remoteError struct {

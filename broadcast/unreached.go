@@ -7,6 +7,7 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
@@ -15,9 +16,12 @@ import (
 )
 
 const (
-	maxDown     = 1024 // maximum number of names in a reply
+	maxDown     = 1024 // maximum number of lines in a reply
 	downQueries = 3    // number of members that an observer asks
 	downTimeout = 10 * time.Second
+
+	// leftMark precedes, in a further line of a reply, the name of a node that is down because it left gracefully.
+	leftMark = "left "
 )
 
 func (b *Broadcaster) members() (live map[string]bool, unreached map[string]error) {
@@ -25,16 +29,17 @@ func (b *Broadcaster) members() (live map[string]bool, unreached map[string]erro
 		unreached = b.deps.roster.Expected("", RestartWindow)
 	}
 	live = b.gossip.Recipients(messengerService)
-	return live, notAmong(live, unreached)
+	return live, b.notAmong(live, "", unreached)
 }
 
 // notAmong removes the live members from unreached. It returns nil if none is left.
-func notAmong(live map[string]bool, unreached map[string]error) map[string]error {
+func (b *Broadcaster) notAmong(live map[string]bool, group string, unreached map[string]error) map[string]error {
+	expectedNow := sync.OnceValue(func() map[string]error { return b.deps.roster.Expected(group, RestartWindow) })
 	for name, err := range unreached {
 		if _, ok := live[name]; ok {
 			delete(unreached, name)
 		} else if err == nil { // the node was expected to be alive, but is no longer among the recipients
-			unreached[name] = fmt.Errorf("%s has just left or failed", name)
+			unreached[name] = cmp.Or(expectedNow()[name], fmt.Errorf("%s has just left", name))
 		}
 	}
 	if len(unreached) == 0 {
@@ -53,7 +58,13 @@ func (b *Broadcaster) answerDown(ctx context.Context, _ string, group []byte) ([
 		return nil, err
 	}
 	names := slices.Sorted(maps.Keys(unreached))
-	return []byte(strings.Join(names[:min(len(names), maxDown)], "\n")), nil
+	lines := slices.Clone(names)
+	for _, name := range names {
+		if codec.ValidName(name) == nil && !hasFailed(unreached[name]) {
+			lines = append(lines, leftMark+name)
+		}
+	}
+	return []byte(strings.Join(lines[:min(len(lines), maxDown)], "\n")), nil
 }
 
 // isObserver reports whether this node is an observer, and so must ask a member which nodes are down. An observer has
@@ -64,7 +75,7 @@ func (b *Broadcaster) isObserver() bool {
 
 type downList struct {
 	member string // the member that answered or, if err is set, one that did not
-	names  []string
+	lines  []string
 	err    error
 }
 
@@ -88,7 +99,7 @@ func (b *Broadcaster) fetchDown(ctx context.Context, to audience) (list downList
 	for r := range fanout.Run(ctx, plan, ask) {
 		switch {
 		case r.Err == nil:
-			return downList{member: r.Node, names: strings.SplitN(string(r.Value), "\n", maxDown)}
+			return downList{member: r.Node, lines: strings.SplitN(string(r.Value), "\n", maxDown)}
 		case b.deps.recipients != nil && b.deps.recipients.IsDeclined(r.Err):
 			// The member does not receive broadcasts, or knows no node in the group.
 		default:
@@ -103,13 +114,23 @@ func (l downList) addTo(a *audience) {
 		// Do not wrap the cause, because callers could mistake it for the outcome of the broadcast itself.
 		a.addUnreached(target, &partialViewError{why: fmt.Sprintf("%s did not report which nodes are down (%v)", l.member, l.err)})
 	}
-	for _, name := range l.names {
+	for _, name := range l.lines {
 		if _, isLive := a.live[name]; isLive || a.unreached[name] != nil || codec.ValidName(name) != nil {
 			continue
 		}
-		a.addUnreached(name, fmt.Errorf("%s %w", l.member, ErrListedDown))
+		a.addUnreached(name, &listedDownError{member: l.member, hasLeft: slices.Contains(l.lines, leftMark+name)})
 	}
 }
+
+// listedDownError is the entry of Receipt.Unreached for a node that member reports as down.
+type listedDownError struct {
+	member  string
+	hasLeft bool
+}
+
+func (e *listedDownError) Error() string    { return e.member + " " + ErrListedDown.Error() }
+func (e *listedDownError) Unwrap() error    { return ErrListedDown }
+func (e *listedDownError) NodeFailed() bool { return !e.hasLeft }
 
 func (a *audience) addUnreached(name string, err error) {
 	if a.unreached == nil {

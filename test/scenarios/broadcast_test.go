@@ -40,12 +40,45 @@ func TestBroadcastToAGroup(t *testing.T) {
 		observer := c.Start(parley.Config{Name: "observer", Cluster: cluster.Config{Observer: true}})
 		for _, n := range []*parley.Node{web1, observer} {
 			r, err := n.Broadcast.To(codec.WithHeaders(t.Context(), headers), "@web", "config", nil)
-			if err != nil || !slices.Equal(r.Handled, []string{"web1", "web2"}) || len(r.Unreached) != 1 || r.Unreached["web3"] == nil {
-				t.Errorf("from %s: got %+v, %v; want web1 and web2 handled and web3 unreached", n.Name(), r, err)
+			if err == nil || !slices.Equal(r.Handled, []string{"web1", "web2"}) || len(r.Unreached) != 1 || r.Unreached["web3"] == nil {
+				t.Errorf("from %s: got %+v, %v; want web1 and web2 handled, and an error for web3", n.Name(), r, err)
 			}
 		}
 		if _, err := web1.Broadcast.To(t.Context(), "@wbe", "config", nil); !errors.Is(err, cluster.ErrEmptyGroup) {
 			t.Error(err)
 		}
+	})
+}
+
+func TestBroadcastFailsForAFailedNodeButNotForOneThatLeft(t *testing.T) {
+	simulate(t, func(t *testing.T, c *parleytest.Cluster) {
+		member := c.Start(webReplica("web1", nil))
+		for _, name := range []string{"web2", "stopped", "crashed"} {
+			c.Start(webReplica(name, nil))
+		}
+		check := func(wantMissed []string, options ...parley.BroadcastOption) {
+			t.Helper()
+			c.Converge()
+			observer := c.Start(parley.Config{Name: "observer", Cluster: cluster.Config{Observer: true}})
+			defer c.Stop("observer")
+			for _, n := range []*parley.Node{member, observer} {
+				r, allErr := parley.Broadcast(t.Context(), n, "logout", "ada", options...)
+				_, groupErr := parley.BroadcastTo(t.Context(), n, "@role=web", "logout", "ada", options...)
+				for _, err := range []error{allErr, groupErr} {
+					var missed []string
+					if partial, ok := errors.AsType[*broadcast.PartialError](err); ok {
+						missed, err = partial.Names(), nil
+					}
+					if err != nil || !slices.Equal(missed, wantMissed) || r.Unreached["stopped"] == nil {
+						t.Errorf("from %s: missed %v with %v and the receipt %+v, want %v", n.Name(), missed, err, r, wantMissed)
+					}
+				}
+			}
+		}
+		c.Stop("stopped")
+		check(nil)
+		c.Kill("crashed")
+		check([]string{"crashed"})
+		check(nil, parley.AliveOnly)
 	})
 }
