@@ -52,8 +52,8 @@ type Receipt struct {
 	Nodes  int // nodes with a subscriber outside of groups
 	Groups int // groups of subscribers
 
-	// Complete reports whether Failed and Lacking are empty. With [Acked], it is also false if Down is not empty and no
-	// subscriber has handled the message.
+	// Complete reports whether Failed and Lacking are empty. With [Acked], it is also false if no subscriber has
+	// handled the message, unless it is retained and Down is empty.
 	Complete bool
 
 	Lacking []string // nodes that did not report their subscribers in time
@@ -86,8 +86,8 @@ func (c *Client) broadcast(ctx context.Context, m *outgoing, opts []CallOption) 
 }
 
 // Publish sends a message to all subscribers of the topic, on any node. It returns when the agent has queued the
-// message, unless you pass [Acked]. A topic without subscribers is not an error, unless you pass [RequireSubscribers].
-// With Acked, the error matches [ErrIncomplete] unless the receipt is complete.
+// message, unless you pass [Acked]. A topic without subscribers is an error only with [RequireSubscribers], or with
+// Acked if the message is not retained. With Acked, the error matches [ErrIncomplete] if a subscriber missed it.
 func (c *Client) Publish(ctx context.Context, topic string, body []byte, opts ...CallOption) (Receipt, error) {
 	result, err := c.deliver(ctx, newOutgoing(api.KindPublish, "", topic, body), opts)
 	p := result.Published

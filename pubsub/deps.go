@@ -15,6 +15,7 @@ type deps struct {
 	node      wiring.Node
 	leaves    wiring.LeafChecker
 	fleet     wiring.FleetSizer
+	tracker   wiring.LeafTracker
 	fetcher   wiring.ServiceFetcher
 	lineages  underlay.Lineages
 	directory wiring.TopicDirectory
@@ -26,6 +27,7 @@ func resolveDeps(dir Directory) deps {
 		node:      wiring.NodeOf(dir),
 		leaves:    wiring.LeafCheckerOf(dir),
 		fleet:     wiring.FleetSizerOf(dir),
+		tracker:   wiring.LeafTrackerOf(dir),
 		fetcher:   wiring.ServiceFetcherOf(dir),
 		lineages:  underlay.LineagesOf(wiring.RouterOf(dir)),
 		directory: noDirectory{},

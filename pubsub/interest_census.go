@@ -12,6 +12,7 @@ import (
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/messaging/pattern"
 	"github.com/parley-mesh/parley/internal/monitor/census"
+	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -86,12 +87,14 @@ func (t *Topics) excludes(node, group, topic string) bool {
 
 // Census queries the given nodes for their subscriptions, or all members if none are given. A topic restricts
 // the result to the subscriptions that match it. The result is sorted, and includes an entry with Err for each
-// node that may have subscriptions and did not respond before ctx was done.
+// node that may have subscriptions and did not respond before ctx was done. An entry for the node "*" stands for the
+// nodes that could not be looked up.
 func (a topicsAPI) Census(ctx context.Context, topic string, nodes ...string) []census.Entry {
+	var gap error
 	if len(nodes) == 0 {
 		// A leaf may know only some of the other leaves, so fetch all their records from a home first. If that fails,
 		// query only the leaves that are already known.
-		_ = a.t.deps.fetcher.FetchServices(ctx, "", "")
+		gap = a.t.deps.fetcher.FetchServices(ctx, "", "")
 		nodes = a.t.possibleSubscribers()
 	}
 	results := make([][]census.Entry, len(nodes))
@@ -106,6 +109,9 @@ func (a topicsAPI) Census(ctx context.Context, topic string, nodes ...string) []
 	}
 	asking.Wait()
 	all := slices.Concat(results...)
+	if errors.Is(gap, wiring.ErrPartialView) {
+		all = append(all, census.Entry{Node: "*", Err: gap})
+	}
 	slices.SortFunc(all, func(a, b census.Entry) int {
 		return cmp.Or(cmp.Compare(a.Pattern, b.Pattern), cmp.Compare(a.Group, b.Group), cmp.Compare(a.Node, b.Node))
 	})

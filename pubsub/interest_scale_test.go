@@ -144,7 +144,9 @@ func (w *world) slowDown(roundTrip time.Duration, rate int64) {
 func (w *world) reaches(from *pubsub.Topics, want int) {
 	w.Helper()
 	r, err := from.Publish(w.Context(), "t", nil, pubsub.Acked)
-	w.must(err)
+	if want > 0 || !errors.Is(err, pubsub.ErrNoSubscribers) {
+		w.must(err)
+	}
 	w.equal("handled", len(r.Handled), want)
 }
 

@@ -48,7 +48,8 @@ type plan struct {
 	fullPeers  []*peer
 	fullGroups []*groupRoute
 
-	isUnconfirmed bool // the topic directory has not reported all subscribers of the topic
+	isUnconfirmed bool  // the topic directory has not reported all subscribers of the topic
+	notJoined     error // set if this node has reached none of its seeds
 }
 
 // awaitPlanLocked waits until the peers' subscriptions have been fetched and the queues have space, or those waits time
@@ -76,6 +77,7 @@ func (x *publisher) awaitPlanLocked(ctx context.Context, to *plan, h *codec.Topi
 			x.progress.Notify() // later waiters can use the space that was reserved for w
 			return err
 		}
+		to.notJoined = x.deps.tracker.CheckJoined()
 		x.syncMembersLocked()
 
 		to.isUnconfirmed = x.versionOfLocked(h.Topic) > x.declared.confirmed

@@ -12,9 +12,7 @@ func TestDeferredMessageIsNotReportedAsUndelivered(t *testing.T) {
 	simulate(t, func(w *world) {
 		a, b := w.node("a"), w.node("b")
 		w.subscribe(b, "t", func(context.Context, pubsub.Message) error { return pubsub.ErrDeferred })
-		w.equal("nodes", w.publish(a, "t", "", pubsub.Acked).Nodes, 0)
-
-		r, err := a.Topics.Publish(w.Context(), "t", nil, pubsub.Acked, pubsub.RequireSubscribers)
+		r, err := a.Topics.Publish(w.Context(), "t", nil, pubsub.Acked)
 		w.equal("incomplete, deferred", errors.Is(err, pubsub.ErrIncomplete) && errors.Is(r.Failed["b"], pubsub.ErrDeferred), true)
 		w.equal("receipt", []any{r.Nodes, outcomes(r)}, "[1 map[b:UNKNOWN]]")
 
@@ -71,5 +69,19 @@ func TestAckedPublishFailsIfAllSubscribersAreDown(t *testing.T) {
 		w.equal("complete without Acked", w.publish(a, "t", "").Complete(), true)
 		r = w.publish(a, "shared", "", pubsub.Acked)
 		w.equal("with a live subscriber", []any{r.Complete(), r.Handled, r.Down}, "[true [a] [b]]")
+	})
+}
+
+func TestAckedPublishFailsIfNobodyHandlesIt(t *testing.T) {
+	simulate(t, func(w *world) {
+		a, b := w.node("a"), w.node("b")
+		w.subscribe(b, "t", ignore)
+		w.publish(a, "t", "", pubsub.Acked)
+		w.Stop("b")
+
+		r, err := a.Topics.Publish(w.Context(), "t", nil, pubsub.Acked)
+		w.equal("no subscribers, complete", []any{errors.Is(err, pubsub.ErrNoSubscribers), r.Complete()}, "[true false]")
+		w.equal("complete if retained", w.publish(a, "t", "kept", pubsub.Acked, pubsub.Keep).Complete(), true)
+		w.equal("complete without Acked", w.publish(a, "t", "").Complete(), true)
 	})
 }

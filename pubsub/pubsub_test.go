@@ -108,7 +108,7 @@ func outcomes(r pubsub.Receipt) map[string]unicast.Outcome {
 func TestReceiptReportsOutcomePerNode(t *testing.T) {
 	simulate(t, func(w *world) {
 		a := w.node("a")
-		w.equal("nodes", w.publish(a, "t", "", pubsub.Acked).Nodes, 0)
+		w.equal("nodes", w.publish(a, "t", "").Nodes, 0)
 		_, err := a.Topics.Publish(w.Context(), "t", nil, pubsub.RequireSubscribers)
 		w.equal("no subscribers", errors.Is(err, pubsub.ErrNoSubscribers), true)
 

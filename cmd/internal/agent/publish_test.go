@@ -37,11 +37,8 @@ func TestMessageForAnAbsentClientIsNotUndelivered(t *testing.T) {
 	}
 	testwait.For(t, "the subscription counts", func() bool { return publish(api.SendOptions{}).Nodes == 1 })
 
-	if p := publish(api.SendOptions{Acked: true}); p.Nodes != 0 || p.Failed["agent"].Outcome != "" {
-		t.Errorf("acked: got %+v, want no nodes and no failure", p)
-	}
-	p := publish(api.SendOptions{Acked: true, Require: true})
+	p := publish(api.SendOptions{Acked: true})
 	if f := p.Failed["agent"]; p.Nodes != 1 || f.Outcome != api.Unknown || !strings.Contains(f.Error, "disconnected") {
-		t.Errorf("acked and required: got %+v, want 1 node with an unknown outcome", p)
+		t.Errorf("acked: got %+v, want 1 node with an unknown outcome", p)
 	}
 }

@@ -21,8 +21,8 @@ if there are no subscribers. To reach "parley listen", use "parley send --topic"
 
 With --acked, the output has one line per receiver, and the exit code is 6 if any did not
 handle the message. Subscribers that are listed as failed cause that code only if no other
-subscriber handled it. With --require or --wait, the exit code is 7 if there is no live
-subscriber.
+subscriber handled it. With --require, --wait, or --acked without --keep, the exit code is 7
+if there is no subscriber.
 
 With --keep, the local agent retains the message for later subscribers, until any node
 publishes another with --keep on that topic or the agent exits. --keep with an empty body
@@ -96,9 +96,10 @@ func (o *publishOptions) Run(ctx context.Context, c *command.Invocation) error {
 		if err != nil {
 			return err
 		}
-		// Look for a listener to suggest. With --json the hint appears only in an error, which needs --require.
-		if p := &r.Published; p.HasNoSubscribers() && !d.Keep && (!o.json || d.Require) {
-			p.Listener = nearby(ctx, m, api.Miss{Kind: d.Kind, Topic: d.Topic, Accepted: !d.Require}).Listener
+		// Look for a listener to suggest. With --json the hint appears only in an error, which needs --require or --acked.
+		isRequired := d.Require || d.Acked
+		if p := &r.Published; p.HasNoSubscribers() && !d.Keep && (!o.json || isRequired) {
+			p.Listener = nearby(ctx, m, api.Miss{Kind: d.Kind, Topic: d.Topic, Accepted: !isRequired}).Listener
 		}
 		return o.report(c, d, r)
 	})

@@ -48,7 +48,7 @@ func ListenerAdvice(node, topic string) string {
 		display.Word(node), display.Word(topic), display.Argument(topic, "TOPIC"), display.Argument(node, "NODE"))
 }
 
-// OutcomeOf is like Outcome, but takes the result into account. An acknowledged publish that no subscriber handled is
+// OutcomeOf is like Outcome, but takes the result into account. A retained message that no subscriber handled is
 // reported as queued.
 func (d Delivery) OutcomeOf(r Result) string {
 	if d.Kind == KindPublish && len(r.Published.Handled) == 0 {
@@ -65,10 +65,10 @@ func (p Published) check(o SendOptions) error {
 		f = Explain(CodePartial, "", reason, Advise("%s", SeeReceipt{}), nil)
 	case o.Acked && len(p.Lacking) > 0:
 		f = NewFault(CodePartial, "", fmt.Sprintf(`publish to %q may have missed subscribers at %s, which did not respond; run "parley doctor"`, p.Topic, strings.Join(p.Lacking, ", ")), nil)
-	case p.Nodes+p.Groups == 0 && (o.Require || o.Acked && len(p.Down) > 0):
-		code := CodePartial
-		if o.Require {
-			code = CodeNoListener
+	case p.Nodes+p.Groups == 0 && (o.Require || o.Acked && (!o.Keep || len(p.Down) > 0)):
+		code := CodeNoListener
+		if !o.Require && len(p.Down) > 0 {
+			code = CodePartial
 		}
 		why, next := p.whyNoReceivers()
 		if o.Keep {

@@ -131,7 +131,7 @@ class Published:
     """The result of a publish: the numbers of target nodes and groups and, with acked, the receivers that handled it.
 
     failed has an error for each receiver whose copy was dropped, and lacking lists the nodes that did not report their
-    subscribers in time. complete is true if both are empty, unless all subscribers of an acked publish are down. down lists
+    subscribers in time. complete is true if both are empty, unless no subscriber handled an acked publish. down lists
     the subscribing nodes that are listed as failed, and denied lists those that the policy excludes.
     """
 
