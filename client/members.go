@@ -79,7 +79,7 @@ type Event struct {
 // The first event is an [EventResync]. Another follows whenever the agent has restarted or the loop has fallen too far
 // behind. A loop that calls [Client.Members] on each EventResync therefore misses no change.
 //
-// The iterator waits until the agent is running and has tried its seeds. It finishes without an error when ctx is done.
+// The iterator waits until the agent is running and has reached its cluster. It finishes without an error when ctx is done.
 // It yields an error, as its last item, if the client is closed or the agent rejects the call.
 func (c *Client) Events(ctx context.Context) iter.Seq2[Event, error] {
 	return func(yield func(Event, error) bool) {

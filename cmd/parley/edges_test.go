@@ -52,13 +52,34 @@ func TestJoiningAgentReportsNotReadyInsteadOfUnknownNode(t *testing.T) {
 	h.fails(3, []string{"no node with that name"}, "send", "--agent", "a", "c", "x")
 }
 
-func TestAgentWithSilentSeedsDoesNotReportUnknownNode(t *testing.T) {
+func TestAgentWithSilentSeedsClaimsNothing(t *testing.T) {
 	h := newHost(t)
-	h.agent("a", "--retry-join", freeport.Addr(t))
-	for _, call := range []string{"send b x", "trace b", "trace b --dry-run"} {
+	h.create("a.toml", "[[event-handler]]\nexec = 'wc -l >> configured'\n")
+	a := h.agent("a", "--retry-join", freeport.Addr(t), "--map", "flags", "--config", "a.toml")
+	h.start("", "events", "--agent", "a", "--exec", "wc -l >> attached").awaitStderr("none of its seeds has responded")
+	for _, call := range []string{
+		"send b x", "trace b", "trace b --dry-run", "members", "broadcast x", "broadcast --reliable --alive x",
+		"request --all --to * x", "publish t x", "publish --acked t x",
+	} {
 		h.fails(2, []string{"NOT DELIVERED", "none of its seeds has responded"}, append(strings.Fields(call), "--agent", "a")...)
 	}
+	for _, call := range []string{"map get flags k", "map get flags k --wait", "map ls flags"} {
+		h.timesOut([]string{"has not caught up"}, append(strings.Fields(call), "--agent", "a", "--timeout", "200ms")...)
+	}
 	h.must("send", "--agent", "a", "a", "x")
+
+	// The first run of an event handler has the whole cluster.
+	h.agent("b", "--join", a.addr)
+	for _, file := range []string{"configured", "attached"} {
+		var counts []byte
+		eventually(t, file+" has run", func() bool {
+			counts, _ = os.ReadFile(filepath.Join(h.dir, file))
+			return len(counts) > 0
+		})
+		if first := strings.Fields(string(counts))[0]; first != "3" {
+			t.Errorf("the first run of the %s handler got %s events, want a resync and two members", file, first)
+		}
+	}
 }
 
 func TestReusedIdempotencyKeyIsRejected(t *testing.T) {

@@ -67,7 +67,6 @@ type Agent struct {
 	ctx     context.Context // cancelled when shutdown begins
 	cancel  context.CancelFunc
 	ready   chan struct{} // closed when the initial join attempt has finished
-	sawPeer atomic.Bool   // set once the member list has contained another node
 	drains  atomic.Int32  // number of Drain calls in progress
 	stopped atomic.Bool   // set when shutdown begins
 	left    chan struct{} // closed when the node has shut down
@@ -233,6 +232,6 @@ func (a *Agent) Info(ctx context.Context) (api.Info, error) {
 		NotReady: notReady != "", NotReadyReason: notReady, Handlers: configured, Attached: attached, Ports: a.tunnels.List(), Reload: a.lastReload(),
 		HTTP: http, Monitor: a.ports.monitor.URL(), DataDir: a.dataDir(), Outbox: a.outboxInfo(), Maps: a.maps.Describe(), Stats: stats,
 		EventHandlers: a.eventHandlers.describe(), OutboxAt: friend.Of(a.parts.Status).OutboxAt(),
-		Replication: friend.Of(a.parts.Status).Replication(),
+		Replication: friend.Of(a.parts.Status).Replication(), NotJoined: a.checkSeeds() != nil,
 	}, nil
 }

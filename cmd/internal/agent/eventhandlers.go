@@ -162,7 +162,7 @@ func (s *eventHandlerSet) wait() { s.tasks.Wait() }
 // services of other nodes, because event handlers ignore service changes and may be configured on every node.
 type membership struct{ agent *Agent }
 
-func (m membership) AwaitJoin(ctx context.Context) error { return m.agent.AwaitJoin(ctx) }
+func (m membership) AwaitJoin(ctx context.Context) error { return m.agent.awaitCluster(ctx) }
 
 func (m membership) Members(ctx context.Context) ([]api.Member, error) {
 	release, err := m.agent.trackAll(ctx)

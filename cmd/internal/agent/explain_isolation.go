@@ -16,6 +16,8 @@ func explainIsolation(err error) (why string, next api.Advice) {
 		return "it does not respond to this node, and " + r.Node + " " + r.Reason, api.Advise("%s", r.Remedy)
 	case r.Node != "":
 		return "no other node responds to this one, and " + r.Node + " " + r.Reason, api.Advise("%s", r.Remedy)
+	case wiring.IsNotJoined(err):
+		return "none of this node's seeds has responded, so it knows no other nodes yet", api.Advise("check its seeds with %s", api.Command("info"))
 	case errors.As(err, new(wiring.ObserverGap)):
 		return "it cannot be looked up, because " + wiring.WhyPartial(err), adviseCutOff()
 	case errors.Is(err, wiring.ErrPartialView):

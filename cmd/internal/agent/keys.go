@@ -25,6 +25,9 @@ func (a *Agent) Keys(ctx context.Context, change api.KeyChange) (r api.KeyReport
 	if change.Do != api.KeysList && a.tracker().IsCutOff() { // refuse, because nodes that this leaf cannot look up would miss the change
 		return r, api.Explain(api.CodeNodeFailed, "", "keys "+change.Do+" failed: "+whyCutOff, adviseCutOff(), nil)
 	}
+	if err := a.CheckJoined(); err != nil && change.Do != api.KeysList {
+		return r, err
+	}
 	var nodes rekey.Report
 	switch change.Do {
 	case api.KeysList:

@@ -25,6 +25,17 @@ func (n *Node) Members(ctx context.Context) ([]api.Member, error) {
 	return n.knownMembers(), nil
 }
 
+// Members is like Node.Members, but does not present an agent that has not reached its cluster as a cluster of one.
+// The members that it remembers from before a restart are listed as failed.
+func (a *Agent) Members(ctx context.Context) ([]api.Member, error) {
+	notJoined := a.checkSeeds()
+	members, err := a.Node.Members(ctx)
+	if notJoined != nil && len(members) == 1 && !members[0].Leaf { // a leaf's entry shows that its list is incomplete
+		return nil, notJoined
+	}
+	return members, err
+}
+
 func (n *Node) knownMembers() []api.Member {
 	all := n.Cluster.Members()
 	members := make([]api.Member, len(all))

@@ -170,8 +170,6 @@ func (a *Agent) serve() {
 			"to create a secured cluster, run \"parley init "+a.Cluster.Name()+"\"",
 			"bind", a.cfg.Cluster.Bind)
 	}
-	events := a.Cluster.Events(a.ctx)
-	a.watchers.Go(func() { a.awaitFirstPeer(events) })
 	if a.HasIdentity() {
 		a.watchers.Go(a.watchExpiry)
 		a.watchers.Go(a.watchRevoked)

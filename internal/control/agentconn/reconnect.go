@@ -42,14 +42,14 @@ func retryWhileUnreachable(ctx context.Context, try func() error) error {
 	return err
 }
 
-// AwaitReady polls the agent until it has tried its seeds; until then, its member list is incomplete. An agent that
+// AwaitReady polls the agent until it has reached its cluster; until then, its member list is incomplete. An agent that
 // is shutting down is not ready either, so AwaitReady fails when that agent exits. If waiting is not nil, it is
 // called with each report that is not ready.
 func (c *Client) AwaitReady(ctx context.Context, waiting func(api.Info)) (api.Info, error) {
 	retry := await.Backoff{Min: minRetryDelay, Max: time.Second}
 	for {
 		info, err := c.Info(ctx)
-		if err != nil || !info.NotReady {
+		if err != nil || !info.NotReady && !info.NotJoined {
 			return info, err
 		}
 		if waiting != nil {

@@ -53,6 +53,8 @@ func (m *Map) AfterRemoval(f func(why error)) (stop func() bool) {
 	return context.AfterFunc(m.inSet, func() { f(context.Cause(m.inSet)) })
 }
 
+func (m *Map) IsEmpty() bool { return m.shared.Len() == 0 }
+
 func (m *Map) Get(key string) json.RawMessage {
 	value, _ := m.shared.Get(key)
 	return value

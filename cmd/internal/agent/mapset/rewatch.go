@@ -18,13 +18,13 @@ const settlePollInterval = 100 * time.Millisecond
 
 // WatchAgain is like Watch, for a client that resumes an earlier watch. Such a client treats any known key that does
 // not arrive before the Ready marker as deleted. WatchAgain therefore delays the marker until the replica has caught up
-// or has no peer to wait for. Changes are not delayed unless the replica is behind.
+// or has no peer to wait for. Changes are not delayed unless the replica is still being fetched.
 //
 // grace is how long after opening the map this node waits for other nodes to find it.
 func (m *Map) WatchAgain(ctx context.Context, prefix string, grace time.Duration) iter.Seq2[api.MapEntry, error] {
 	hasSettled := func() bool { return m.hasSettled(grace) }
 	return func(yield func(api.MapEntry, error) bool) {
-		pollUntil(ctx, func() bool { return m.stateNow().Sync != api.SyncBehind || hasSettled() })
+		pollUntil(ctx, func() bool { return m.stateNow().Sync != api.SyncBehind || m.set.missesSeeds() || hasSettled() })
 		seed, early := maphash.MakeSeed(), make(map[string]uint64) // hashes of the values sent to the client so far
 		for e := range m.watchUntil(ctx, prefix, hasSettled) {
 			if e.Value == nil {

@@ -51,6 +51,9 @@ func (m *Map) AwaitStart(ctx context.Context, held time.Duration) (api.MapState,
 	return m.reported(state), err
 }
 
+// IsBehind reports whether the replica has yet to catch up for the first time, and so cannot tell which keys exist.
+func (m *Map) IsBehind() bool { return m.stateNow().Sync == api.SyncBehind }
+
 func (m *Map) stateAfter(ctx context.Context) (api.MapState, error) {
 	err := m.shared.Synced(ctx)
 	switch {

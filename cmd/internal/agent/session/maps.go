@@ -87,7 +87,16 @@ func (u *mapUse) await(ctx context.Context) (api.MapState, error) {
 	if u.mustSync {
 		return u.AwaitSync(ctx)
 	}
-	return u.AwaitStart(ctx, u.timeout)
+	state, err := u.AwaitStart(ctx, u.timeout)
+	if err != nil || state.Sync != api.SyncBehind {
+		return state, err
+	}
+	findsNothing := u.kind == frame.TypeMapGet && u.Get(u.key) == nil || u.kind == frame.TypeMapList && u.IsEmpty()
+	if findsNothing && u.IsBehind() {
+		why := state.Warning + ". This copy has no such entry, but others may"
+		return state, api.Explain(api.CodeTimeout, "", why, api.Advise("try again with %s, and see %s", api.OptionWait, api.Command("doctor")), nil)
+	}
+	return state, nil
 }
 
 func (s *session) callMap(f *frame.FromClient) error {

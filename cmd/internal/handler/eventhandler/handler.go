@@ -43,7 +43,7 @@ type Spec struct {
 type Source interface {
 	// Events subscribes when it is called, not when the iteration starts.
 	Events(context.Context) iter.Seq2[api.Event, error]
-	// AwaitJoin waits until the agent has tried its seeds. Before that, its member list is incomplete.
+	// AwaitJoin waits until the agent has reached its cluster. Before that, its member list is incomplete.
 	AwaitJoin(context.Context) error
 	Members(context.Context) ([]api.Member, error)
 }
