@@ -49,10 +49,12 @@ func Header(name, value string) CallOption {
 func Wait() CallOption { return option(func(m *outgoing) { m.Wait = true }) }
 
 // Key sets an idempotency key for Send, Request or Put, which makes the call safe to retry after [ErrUnknownOutcome]. A
-// retry with the same key returns the first result instead of repeating the work. An empty key has no effect.
+// retry with the same key returns the first result instead of repeating the work. The key must not be empty.
 //
 // For Send and Request, the receiver forgets its keys when it restarts, and a call to a group also needs [Owner].
-func Key(key string) CallOption { return option(func(m *outgoing) { m.Key = api.FitKey(key) }) }
+func Key(key string) CallOption {
+	return checkedOption(api.OptionKey, func(m *outgoing) { m.Key = api.FitKey(key) })
+}
 
 // Owner makes Send, Request or Push select the member of the group that owns key, instead of any free member.
 // The key must not be empty.

@@ -14,12 +14,9 @@ const FOREVER = 100 * 365 * 86400000;
 
 /** The options that travel with a message. The agent checks which kind of message takes which. */
 const MESSAGE_OPTIONS = new Map(Object.entries({
-  headers: RECORD, ttl: TTL, key: TEXT, owner: NAME, to: GROUP, result: FLAG, delay: DELAY, at: DATE, attempts: COUNT,
+  headers: RECORD, ttl: TTL, key: NAME, owner: NAME, to: GROUP, result: FLAG, delay: DELAY, at: DATE, attempts: COUNT,
   wait: FLAG, idempotent: FLAG, once: FLAG, force: FLAG, reliable: FLAG, alive: FLAG, acked: FLAG, keep: FLAG, require: FLAG,
 }));
-
-/** The options that restrict who gets a message, or when. An empty string, as from an unset variable, must not remove that restriction. */
-const NEVER_EMPTY = new Set(["to", "owner", "delay", "at"]);
 
 const DEFAULT_PARALLEL = 32;
 const MAX_PARALLEL = 1024;
@@ -63,7 +60,7 @@ export function outgoing(fields, body, options, encode) {
  */
 function addOption(fields, name, value) {
   const { type } = fields;
-  const isUnset = value === undefined || value === null || value === false || value === "" && !NEVER_EMPTY.has(name);
+  const isUnset = value === undefined || value === null || value === false; // not "", which often comes from an unset variable
   if (isUnset || name === "confirm" && (type === "push" || type === "publish")) return;
   const kind = MESSAGE_OPTIONS.get(name);
   if (!kind) throw new ParleyError("usage", `${type} has no option "${name}"`, NOT_DELIVERED);

@@ -52,8 +52,8 @@ type subscribeOptions struct {
 func (o *subscribeOptions) Flags(f *command.Flags) {
 	f.List(&o.patterns, "topic", "`TOPIC` or pattern, instead of an argument; repeatable").Alias("t").CommandLineOnly()
 	f.List(&o.groups, "group", "share the messages with the other subscribers in the subscription group `NAME`").Alias("g", "queue")
-	f.String(&o.exec, "exec", "run the shell `COMMAND` for each message").SuggestFor(execGuesses...).Alias("e").Verbatim()
-	f.String(&o.worker, "worker", "pass the messages as JSON lines to the long-running shell `COMMAND`").Verbatim()
+	f.String(&o.exec, "exec", "run the shell `COMMAND` for each message").SuggestFor(execGuesses...).Alias("e").Verbatim().NotEmpty()
+	f.String(&o.worker, "worker", "pass the messages as JSON lines to the long-running shell `COMMAND`").Verbatim().NotEmpty()
 	f.Int(&o.parallel, "parallel", "with --group: run up to `N` commands concurrently (default: 4, or 1 with --worker)").
 		Alias("p").Source(&o.parallelFrom)
 	o.timeoutFlag(f)

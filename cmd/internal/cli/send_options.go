@@ -30,7 +30,7 @@ func (o *messageOptions) topicFlag(f *command.Flags) {
 }
 
 func (o *messageOptions) fileFlag(f *command.Flags) {
-	f.String(&o.file, "file", "read the body from `FILE`, or from standard input for -").Alias("f")
+	f.String(&o.file, "file", "read the body from `FILE`, or from standard input for -").Alias("f").NotEmpty()
 }
 
 func (o *messageOptions) headerFlag(f *command.Flags) {
@@ -38,11 +38,11 @@ func (o *messageOptions) headerFlag(f *command.Flags) {
 }
 
 func (o *messageOptions) ttlFlag(f *command.Flags) {
-	f.Duration(&o.to.TTL, "ttl", "expire the message if it is not handled within `TIME` (default: no limit)").Source(&o.ttlFrom)
+	f.Duration(&o.to.TTL, "ttl", "expire the message if it is not handled within `TIME` (default: no limit)").Source(&o.ttlFrom).NotEmpty()
 }
 
 func (o *messageOptions) keyFlag(f *command.Flags) {
-	f.String(&o.to.Key, "idempotency-key", "deduplicate by `KEY`: the receiver ignores recent repeats until it restarts")
+	f.String(&o.to.Key, "idempotency-key", "deduplicate by `KEY`: the receiver ignores recent repeats until it restarts").NotEmpty()
 }
 
 func (o *messageOptions) idempotentFlag(f *command.Flags) {
@@ -51,7 +51,7 @@ func (o *messageOptions) idempotentFlag(f *command.Flags) {
 }
 
 func (o *messageOptions) ownerFlag(f *command.Flags) {
-	f.String(&o.to.Owner, "owner", "with @GROUP: route all messages with this `KEY` to the same member, instead of to any free one").Source(&o.ownerFrom)
+	f.String(&o.to.Owner, "owner", "with @GROUP: route all messages with this `KEY` to the same member, instead of to any free one").Source(&o.ownerFrom).NotEmpty()
 }
 
 func (o *messageOptions) waitFlag(f *command.Flags) {
@@ -78,7 +78,7 @@ func (o *messageOptions) target(c *command.Invocation, op string) (api.SendOptio
 func (o *messageOptions) options(receiver string) (api.SendOptions, error) {
 	to := o.to
 	to.Node, to.Wait = receiver, o.wait
-	if err := cmp.Or(checkTopicFlag(to.Topic), acceptFlag(api.OptionOwner, o.ownerFrom, &to), acceptFlag(api.OptionTTL, o.ttlFrom, &to)); err != nil {
+	if err := cmp.Or(checkTopicFlag(to.Topic), acceptFlag(api.OptionTTL, o.ttlFrom, &to)); err != nil {
 		return to, err
 	}
 	if to.Key != "" && len(o.Join) > 0 {

@@ -46,12 +46,9 @@ type Option struct {
 	local  []string // additional kinds for which only commands accept the option
 	field  func(*SendOptions) any
 
-	// An empty or zero value normally counts as an omitted option. These fields define the exceptions for each Syntax.
-	// Scripts depend on them. docs/reference/delivery.md summarizes them for users.
-	rejectEmpty Syntax        // where an empty value is an error
-	rejectZero  Syntax        // where a zero number or duration is an error
-	zeroMeans   time.Duration // replaces a zero duration that is not rejected
-	emptyAdvice string        // completes the error for an empty flag
+	// An empty value is always an error. A zero counts as an omitted option, except as these fields define.
+	rejectZero Syntax        // where a zero number or duration is an error
+	zeroMeans  time.Duration // replaces a zero duration that is not rejected
 }
 
 var (
@@ -78,37 +75,24 @@ var (
 	optionIdempotent = Option{Name: "idempotent", public: acknowledged, local: []string{KindOutbox}, field: func(t *SendOptions) any { return &t.Idempotent }}
 )
 
-// These options have rules for empty and zero values, so that an unset variable in a script cannot silently change who
-// receives a message, or when.
+// Options of a message or job. Their rules for empty and zero values keep an unset variable in a script from silently
+// changing who receives a message, when, or how often.
 var (
-	OptionTTL = Option{
-		Name: "ttl", public: remembered, field: func(t *SendOptions) any { return &t.TTL },
-		rejectZero: InFlag | InFrame,
-	}
+	OptionTTL = Option{Name: "ttl", public: remembered, field: func(t *SendOptions) any { return &t.TTL }, rejectZero: everywhere}
 	OptionKey = Option{
 		Name: "key", Header: "Idempotency-Key", long: "idempotency-key", public: remembered, field: func(t *SendOptions) any { return &t.Key },
-		rejectEmpty: InHeader,
 	}
-	OptionOwner = Option{
-		Name: "owner", public: direct, field: func(t *SendOptions) any { return &t.Owner },
-		rejectEmpty: everywhere, emptyAdvice: "specify a key, or omit the flag to use any free member",
-	}
-	OptionResult = Option{
-		Name: "result", public: []string{KindOutbox}, field: func(t *SendOptions) any { return &t.KeepResult },
-		rejectEmpty: InQuery,
-	}
+	OptionOwner    = Option{Name: "owner", public: direct, field: func(t *SendOptions) any { return &t.Owner }}
+	OptionResult   = Option{Name: "result", public: []string{KindOutbox}, field: func(t *SendOptions) any { return &t.KeepResult }}
 	OptionAttempts = Option{
 		Name: "attempts", public: []string{KindOutbox}, field: func(t *SendOptions) any { return &t.Attempts },
-		rejectEmpty: InQuery, rejectZero: everywhere,
+		rejectZero: everywhere,
 	}
 	OptionDelay = Option{
 		Name: "delay", public: []string{KindOutbox}, field: func(t *SendOptions) any { return &t.Delay },
-		rejectEmpty: everywhere, rejectZero: InFrame, zeroMeans: noDelay,
+		rejectZero: InFrame, zeroMeans: noDelay,
 	}
-	OptionAt = Option{
-		Name: "at", public: []string{KindOutbox}, field: func(t *SendOptions) any { return &t.At },
-		rejectEmpty: everywhere, emptyAdvice: "specify a time, or omit the flag to start now",
-	}
+	OptionAt = Option{Name: "at", public: []string{KindOutbox}, field: func(t *SendOptions) any { return &t.At }}
 )
 
 // options lists the options of SendOptions, for use by all entry points. SendOptions.CheckOptions decides which can be
@@ -195,7 +179,7 @@ func (o Option) parseQuery(q url.Values, t *SendOptions) error {
 		return nil
 	}
 	if q.Get(o.Name) == "" {
-		return o.CheckEmpty(InQuery)
+		return o.EmptyError(InQuery)
 	}
 	if err := ParseParam(q, o.Name, o.field(t)); err != nil {
 		return err

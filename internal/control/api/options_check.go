@@ -23,16 +23,9 @@ const (
 	everywhere = InFlag | InQuery | InHeader | InFrame
 )
 
-// CheckEmpty returns the error for an empty value of the option, or nil if that counts as omitting the option.
-func (o Option) CheckEmpty(in Syntax) error {
-	switch {
-	case o.rejectEmpty&in == 0:
-		return nil
-	case o.Name == OptionAttempts.Name:
-		return errAttempts
-	case in == InFlag:
-		return fmt.Errorf("%s is empty; %s", o.longName(), o.emptyAdvice)
-	case in == InHeader:
+// EmptyError returns the error for an empty value of the option.
+func (o Option) EmptyError(in Syntax) error {
+	if in == InHeader {
 		return o.HeaderError()
 	}
 	return fmt.Errorf("%s is empty; set a value, or omit it", o.Name)
@@ -50,7 +43,7 @@ func (o Option) Accept(t *SendOptions, in Syntax) error {
 	switch v := o.field(t).(type) {
 	case *string:
 		if *v == "" {
-			return o.CheckEmpty(in)
+			return o.EmptyError(in)
 		}
 	case *int: // attempts is the only integer option
 		if *v == 0 && rejectsZero {

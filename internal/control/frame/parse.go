@@ -121,7 +121,7 @@ func (f *FromClient) takeField(given map[string]json.RawMessage, field field) er
 	case err != nil || !isPresent || field.option == nil:
 		return err
 	case isEmpty:
-		err = field.option.CheckEmpty(api.InFrame)
+		err = field.option.EmptyError(api.InFrame)
 	case f.IsMessage():
 		err = field.option.Accept(&f.SendOptions, api.InFrame)
 	}

@@ -103,10 +103,8 @@ def message_options(headers: Mapping[str, str] | None, ttl: Seconds | None = Non
         if seconds("ttl", ttl) <= 0:
             raise wrong("ttl", ttl, "above 0, or None for no limit")
         fields["ttl"] = duration(time_limit("ttl", ttl))
-    if key is not None and key != "":
+    if key is not None:
         fields["key"] = _key_text("key", key)
-    if owner == "":
-        raise wrong("owner", owner, "a key, or None for any member")
     if owner is not None:
         fields["owner"] = _key_text("owner", owner)
     for name, value in switches.items():
@@ -118,11 +116,9 @@ def message_options(headers: Mapping[str, str] | None, ttl: Seconds | None = Non
 
 
 def _key_text(name: str, value: Key) -> str:
-    if isinstance(value, str):
-        return value
-    if isinstance(value, bool) or not isinstance(value, (int, uuid.UUID)):
-        raise wrong(name, value, "a str, an int or a UUID")
-    return str(value)
+    if value == "" or isinstance(value, bool) or not isinstance(value, (str, int, uuid.UUID)):
+        raise wrong(name, value, "a str that is not empty, an int or a UUID")
+    return value if isinstance(value, str) else str(value)
 
 
 def job_options(delay: Seconds | None, at: datetime | None, attempts: int | None) -> dict[str, Any]:

@@ -143,6 +143,13 @@ func (f Flag[T]) OnOff() Flag[T] {
 	return f
 }
 
+// NotEmpty makes an empty value an error, even in the flag's environment variable. It is for flags whose omission
+// removes a safeguard, which an unset shell variable must not do.
+func (f Flag[T]) NotEmpty() Flag[T] {
+	f.d.notEmpty = true
+	return f
+}
+
 func (f Flag[T]) KeepSpace() Flag[T] {
 	f.d.keepSpace = true
 	return f
@@ -166,7 +173,7 @@ type flag struct {
 	heading     string
 
 	hidden, global, commandLineOnly bool
-	keepSpace, verbatim             bool
+	keepSpace, verbatim, notEmpty   bool
 	takesInvitation, dangerous      bool
 	// selectsJSON marks the --json flag, which also makes errors print as JSON.
 	selectsJSON bool

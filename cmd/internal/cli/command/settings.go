@@ -81,19 +81,19 @@ func (c *Invocation) fill(flags []*flag) (ignored []string, err error) {
 }
 
 // readVariables returns the assignments from the command line and the environment, and the variables that it ignored
-// as Kubernetes service links. An empty variable counts as unset.
+// as Kubernetes service links. An empty variable counts as unset, unless its flag is NotEmpty.
 func (c *Invocation) readVariables(flags []*flag) (all assignments, ignored []string) {
 	all = make(assignments)
 	for _, f := range flags {
 		variable := f.variable(c.Command.table())
-		value := c.Getenv(variable)
+		value, isSet := c.LookupEnv(variable)
 		if !f.verbatim {
 			value = cleanVariable(value)
 		}
 		switch typed, isTyped := c.typed[f.name]; {
 		case isTyped:
 			all[f.name] = typed
-		case value == "" || f.commandLineOnly:
+		case !isSet, value == "" && !f.notEmpty, f.commandLineOnly:
 		case isServiceLink(variable, value):
 			ignored = append(ignored, variable)
 		case !f.isList():

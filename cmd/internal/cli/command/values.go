@@ -69,6 +69,9 @@ func (f *flag) check(value string) ([]string, error) {
 	if charter.HasInvitation(value) && !f.takesInvitation && !f.verbatim {
 		return nil, fmt.Errorf("this --%s does not accept an invitation; %s", f.name, invitationPlace)
 	}
+	if value == "" && f.notEmpty {
+		return nil, fmt.Errorf("--%s is empty; set a value, or omit it", f.name)
+	}
 	if f.normalize != nil {
 		return f.normalize(value)
 	}
