@@ -30,7 +30,7 @@ type fleet struct {
 }
 
 // startFleet starts the nodes. Their handlers reply with the node's name, except that nodes named "bad..." fail as a
-// command does, "hung..." wait until they are canceled, and "slow..." take a minute in any case.
+// command does, "hung..." wait for their own timeout, and "slow..." take a minute in any case.
 func startFleet(t *testing.T, web ...string) *fleet {
 	f := &fleet{Cluster: parleytest.New(t)}
 	f.asker = f.start("asker", "admin")
@@ -59,7 +59,8 @@ func (f *fleet) start(name, role string) *parley.Node {
 		}
 		return name, ctx.Err()
 	})
-	return f.Start(parley.Config{Name: name, Cluster: cluster.Config{Tags: map[string]string{"role": role}}, Handler: mux})
+	mail := unicast.Config{HandleTimeout: time.Minute + 100*time.Millisecond}
+	return f.Start(parley.Config{Name: name, Cluster: cluster.Config{Tags: map[string]string{"role": role}}, Mail: mail, Handler: mux})
 }
 
 // ask returns each node's error, and fails the test if a node appears twice or has another node's reply.

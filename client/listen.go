@@ -42,6 +42,7 @@ type Message struct {
 //
 // The deadline of ctx is the end of the [HandlerTimeout], or the sender's deadline if that is earlier and the agent
 // reports it. ctx is also canceled when the sender gives up, when a job is canceled, and when the listener is closed.
+// The handler of a query, such as [Client.RequestAll], is not affected by its sender's deadline or cancellation.
 //
 // If the connection to the agent is lost, a send or request is canceled. The handler of a stored message continues, and
 // its result is used when the message is delivered again. A stored message can still run twice, for example on another

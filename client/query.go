@@ -33,7 +33,7 @@ type Reply struct {
 // If the agent cannot determine all addressed nodes, there is an additional error whose Reply.Node is the target.
 //
 // The nodes are determined when the loop starts, and each loop over the iterator sends the requests again. Leaving
-// the loop cancels the running requests, but a command that has started runs to completion. A deadline on ctx limits
+// the loop cancels the running requests, but a handler that has started runs to completion. A deadline on ctx limits
 // the whole query; prefer [NodeTimeout], so that unresponsive nodes do not use up the time of the others.
 //
 // [Parallel], [FailFast] and [AliveOnly] control the query. The options of Request, such as [Wait], apply to each node.

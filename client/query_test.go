@@ -90,7 +90,15 @@ func TestRequestAll(t *testing.T) {
 }
 
 func TestRequestAllTimesOutEachNode(t *testing.T) {
-	_, c, _ := startFleet(t, newGate().handle, echo)
+	outlive := func(ctx context.Context, _ client.Message) ([]byte, error) {
+		select {
+		case <-ctx.Done():
+			t.Error("the query's timeout has canceled the handler")
+		case <-time.After(1100 * time.Millisecond):
+		}
+		return nil, nil
+	}
+	_, c, _ := startFleet(t, outlive, echo)
 	// The query is retried, because web2 may also time out on a busy machine.
 	testwait.For(t, "the node after the stuck one replies in time", func() bool {
 		query := c.RequestAll(t.Context(), "@role=web", "t", nil, client.Parallel(1), client.NodeTimeout(time.Second))
@@ -140,7 +148,6 @@ func TestInterruptedQueryReportsEveryNode(t *testing.T) {
 			check(errs["web1"])
 			wantError(t, errs["web2"], client.ErrUnknownOutcome, test.cause)
 			wantError(t, errs["web3"], client.ErrNotDelivered, client.ErrSkipped, test.cause)
-			testwait.Receive(t, "the handler is canceled", stuck.canceled)
 		})
 	}
 }
@@ -177,6 +184,8 @@ func TestInvalidQueries(t *testing.T) {
 		"client.NodeTimeout": c.RequestAll(ctx, "@web", "t", nil, client.NodeTimeout(0)),
 		"client.Owner":       c.RequestAll(ctx, "@web", "t", nil, client.Owner("k")),
 		"client.ReportNode":  c.RequestAll(ctx, "@web", "t", nil, client.ReportNode(new(string))),
+		"key is empty":       c.RequestAll(ctx, "@web", "t", nil, client.Key("")),
+		"leave no room":      c.RequestAll(ctx, "@web", "t", nil, client.Header("h", strings.Repeat("x", 1000))),
 		"client.Acked":       c.RequestAll(ctx, "@web", "t", nil, client.Acked()),
 	} {
 		_, errs := collect(t, query, "", nil)

@@ -61,7 +61,8 @@ type Message struct {
 //   - when the Directory reports that the sender's instance is gone.
 //
 // A broken connection does not cancel the context, because a retry can collect the result over a new
-// connection.
+// connection. The handler of a query (parley.AskAll) outlives its caller: once it has started, only
+// Config.HandleTimeout and closing the Messenger cancel its context.
 //
 // # Replies and errors
 //

@@ -7,6 +7,7 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/limit/lru"
+	"github.com/parley-mesh/parley/internal/limit/timeout"
 	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/internal/wiring"
 )
@@ -42,7 +43,13 @@ func (m *Messenger) callQueryHandler(ctx context.Context, h Handler, env *codec.
 	defer func() { m.queries.end(key, state) }()
 
 	msg.Headers = withoutHeader(msg.Headers, protocol.HeaderQuery)
-	reply, err := m.callHandler(wiring.WithQuery(ctx), h, env, msg)
+	outliveCaller := HandlerFunc(func(caller context.Context, msg Message) ([]byte, error) {
+		work, cancel := context.WithCancelCause(context.WithoutCancel(caller))
+		defer cancel(nil)
+		defer context.AfterFunc(m.ctx, func() { cancel(context.Cause(m.ctx)) })()
+		return handleWithin(wiring.WithQuery(work, caller), h, m.cfg.HandleTimeout, msg)
+	})
+	reply, err := handleWithin(ctx, outliveCaller, timeout.None, msg)
 	if err == nil {
 		state = protocol.QuerySucceeded
 	} else if errors.Is(err, ErrNoResult) {

@@ -25,15 +25,15 @@ import { Deferred, Queue } from "./waiting.js";
  * @property {Record<string, {code?: string, outcome: import("./api.js").Outcome, error: string}>} [unreached]
  */
 
-const QUERY_HEADER = "parley-query"; // lets a command outlive the request's timeout
-const QUERY_TOPIC = "$query"; // returns the state of that command
+const QUERY_HEADER = "parley-query"; // lets a handler outlive the request's timeout
+const QUERY_TOPIC = "$query"; // returns the state of that handler
 const MAX_HEADERS = 16;
 const MAX_HEADER_BYTES = 1024;
 const POLL_INTERVAL = 250;
 const MIN_POLL_TIMEOUT = 5000;
 
 /**
- * Adds the query's ID to the headers. If it does not fit, the receivers treat the requests as ordinary ones.
+ * Adds the query's ID to the headers.
  * @param {import("./frames.js").Frame} fields
  * @param {string} id
  */
@@ -41,7 +41,10 @@ function withQueryHeader(fields, id) {
   const headers = { ...fields.headers, [QUERY_HEADER]: id };
   const entries = Object.entries(headers);
   const size = new TextEncoder().encode(entries.flat().join("")).length;
-  return entries.length > MAX_HEADERS || size > MAX_HEADER_BYTES ? fields : { ...fields, headers };
+  if (entries.length > MAX_HEADERS || size > MAX_HEADER_BYTES) {
+    throw new ParleyError("usage", "the headers leave no room for the one that marks a query; use fewer or shorter headers", NOT_DELIVERED);
+  }
+  return { ...fields, headers };
 }
 
 export class Fanout {
@@ -62,7 +65,7 @@ export class Fanout {
    */
   constructor(connection, plan) {
     this.#connection = connection;
-    this.#plan = plan;
+    this.#plan = { ...plan, message: { ...plan.message, fields: withQueryHeader(plan.message.fields, this.#id) } };
   }
 
   /**
@@ -183,7 +186,7 @@ export class Fanout {
    */
   async #request(node) {
     const { fields, body, timeout } = this.#plan.message;
-    const message = { fields: { type: "request", node, ...withQueryHeader(fields, this.#id) }, body, timeout };
+    const message = { fields: { type: "request", node, ...fields }, body, timeout };
     let isSent = false;
     try {
       const result = await this.#connection.withWindow({ ...message, signal: this.#sending.signal }, (session) => {

@@ -175,7 +175,7 @@ describe("requestAll", { timeout }, () => {
     assert.deepEqual(await summaries(query({ failFast: true }, BINARY)), [`b ${NO_LISTENER}`, `c ${SKIPPED}`, `d ${SKIPPED}`]);
   });
 
-  it("cancels running requests when the loop exits", async () => {
+  it("lets started handlers finish when the loop exits", async () => {
     await echo("b");
     const [c, d] = await gates("cd");
     for await (const { node } of query({ parallel: 2, timeout: 2 * LIMIT })) {
@@ -183,8 +183,12 @@ describe("requestAll", { timeout }, () => {
       await until(() => c.began.length > 0);
       break;
     }
-    await until(() => c.cancelled.length > 0);
     await assertNotAsked("d", d);
+    assert.deepEqual(c.cancelled, []);
+  });
+
+  it("rejects headers that leave no room for the query's ID", () => {
+    assert.throws(() => query({ headers: { h: "x".repeat(1010) } }), { code: "usage" });
   });
 
   it("reports every node after its signal aborts", async (t) => {

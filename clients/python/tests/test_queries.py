@@ -189,8 +189,8 @@ class Queries(QueryCase):
         async for _ in self.query(parallel=2, timeout=None):
             await until(lambda: c.began)
             break
-        await until(lambda: c.cancelled)
         await self.assert_not_asked("d", d)
+        self.assertFalse(c.cancelled)
 
     async def test_client_closes(self) -> None:
         gate, = await self.gates("b")
@@ -212,12 +212,13 @@ class Queries(QueryCase):
                 break
 
         await asyncio.to_thread(leave_early)
-        await until(lambda: c.cancelled)
         await self.assert_not_asked("d", d)
+        self.assertFalse(c.cancelled)
         c.opened.set()
         results = await asyncio.to_thread(lambda: [summary(r) for r in client.request_all(self.topic, [1], parallel=1, timeout=LIMIT)])
         self.assertEqual(results, [("a", ("no_listener", NOT_DELIVERED)), ("b", "[1]"), ("c", "[1]"), ("d", "[1]")])
         self.assertRaises(parley.UsageError, client.request_all, self.topic, to="")
+        self.assertRaises(parley.UsageError, client.request_all, self.topic, headers={f"h{i}": "x" for i in range(16)})
         self.assertRaises(parley.NoReceiverError, list, client.request_all(self.topic, to="@nobody", timeout=LIMIT))
 
     async def test_large_bodies_exceed_the_window(self) -> None:

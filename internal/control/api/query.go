@@ -105,6 +105,9 @@ func (q Query) Check() error {
 	case len(q.Body) > MaxMessage:
 		return TooLarge("the body", fmt.Sprintf("%d bytes", len(q.Body)))
 	}
+	if err := queries.CheckHeaders(q.Headers); err != nil {
+		return q.usage(err.Error(), Advice{})
+	}
 	each := q.optionsFor("") // each request addresses one node, so the rules for groups do not apply
 	return each.CheckOptions(KindRequest)
 }

@@ -18,8 +18,15 @@ const (
 
 var errNoRecord = errors.New("it has no record of the handler, perhaps because it has restarted or lost its listener")
 
-// NewID returns an ID for a query, and h with that ID added as protocol.HeaderQuery. If h is full, it is returned
-// unchanged, and the receivers treat the requests as ordinary ones.
+// CheckHeaders returns an error if h has no room for the ID of a query, without which a timeout would stop the handlers.
+func CheckHeaders(h codec.Headers) error {
+	if id, marked := NewID(h); marked.Get(protocol.HeaderQuery) != id {
+		return errors.New("its headers leave no room for the one that marks a query; use fewer or shorter headers")
+	}
+	return nil
+}
+
+// NewID returns an ID for a query, and h with that ID added as protocol.HeaderQuery. h must pass CheckHeaders.
 func NewID(h codec.Headers) (id string, marked codec.Headers) {
 	id = rand.Text()
 	h.Set(protocol.HeaderQuery, id)

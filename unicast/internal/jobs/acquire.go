@@ -9,6 +9,7 @@ import (
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/limit/overload"
 	"github.com/parley-mesh/parley/internal/limit/timeout"
+	"github.com/parley-mesh/parley/internal/wiring"
 )
 
 // localQueue holds the calls that wait for a slot on the member rather than on their sender, such as calls addressed to
@@ -42,13 +43,17 @@ func (s *Slots) Acquire(ctx context.Context, topic string) (release func(), err 
 	if s.TryAcquire() {
 		return s.releaseFunc(ctx, topic), nil
 	}
-	c := s.enqueueLocal(topic, overload.DeadlineOf(ctx))
+	caller, _ := wiring.CallerOf(ctx)
+	c := s.enqueueLocal(topic, overload.DeadlineOf(caller))
 	defer timeout.Pause(ctx)()
 	select {
 	case err = <-c.result:
 	case <-ctx.Done():
 		s.withdrawLocal(c, await.Cause(ctx))
 		err = <-c.result // nil if a slot was granted at the same moment
+	case <-caller.Done():
+		s.withdrawLocal(c, await.Cause(caller))
+		err = <-c.result
 	}
 	if err != nil {
 		return nil, err

@@ -180,7 +180,7 @@ export interface RequestAllOptions extends Omit<SendOptions, "owner"> {
   /** Start no further request after a node has failed. Running requests finish. */
   failFast?: boolean;
   /**
-   * Cancels the running requests and skips the remaining nodes, but a command that has started runs to its end. The loop
+   * Cancels the running requests and skips the remaining nodes, but a handler that has started runs to its end. The loop
    * still receives a result for every node.
    */
   signal?: AbortSignal;

@@ -148,7 +148,7 @@ class Client:
         whose outcome is unknown keeps its slot until its handler has finished, and the query stops if the node cannot
         confirm that. With fail_fast, no request starts after a node has failed. With alive, nodes that are down are omitted.
 
-        Leaving the loop cancels the running requests, but a command that has started runs to its end. If you keep a
+        Leaving the loop cancels the running requests, but a handler that has started runs to its end. If you keep a
         reference to the iterator, call its aclose method.
         """
         more = message_options(headers, ttl, key, wait=wait, idempotent=idempotent)
@@ -269,8 +269,8 @@ class Client:
         the reply to a request or the result of a job. If it raises an exception, the message fails; see also NotNow and
         Never. Each call has its own copy of the caller's context variables.
 
-        The handler is canceled if the sender stops waiting, or after timeout seconds. The default timeout is one hour,
-        and math.inf disables it.
+        The handler is canceled after timeout seconds, or if the sender of anything but a query stops waiting. The default
+        timeout is one hour, and math.inf disables it.
 
         The node is a member of each group in group while the listener is active. The listener stops after limit
         messages. With answer=False, it receives copies of all messages except requests. With watch=True, it receives

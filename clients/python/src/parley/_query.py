@@ -22,8 +22,8 @@ Target = Union[str, Sequence[str], None]
 _DEFAULT_PARALLEL = 32
 _MAX_PARALLEL = 1024
 
-_QUERY_HEADER = "parley-query"  # lets a command outlive the request's timeout
-_QUERY_TOPIC = "$query"  # returns the state of that command
+_QUERY_HEADER = "parley-query"  # lets a handler outlive the request's timeout
+_QUERY_TOPIC = "$query"  # returns the state of that handler
 _MAX_HEADERS = 16
 _MAX_HEADER_BYTES = 1024
 _POLL_INTERVAL = 0.25
@@ -41,10 +41,11 @@ def _target(to: Target) -> str | None:
 
 
 def _with_query_header(fields: Frame, query_id: str) -> Frame:
-    """Add the query's ID to the headers. If it does not fit, the receivers treat the requests as ordinary ones."""
     headers = {**fields.get("headers", {}), _QUERY_HEADER: query_id}
     size = sum(len(f"{name}{value}".encode(errors="replace")) for name, value in headers.items())
-    return fields if len(headers) > _MAX_HEADERS or size > _MAX_HEADER_BYTES else {**fields, "headers": headers}
+    if len(headers) > _MAX_HEADERS or size > _MAX_HEADER_BYTES:
+        raise Error("usage", "the headers leave no room for the one that marks a query; use fewer or shorter headers", NOT_DELIVERED)
+    return {**fields, "headers": headers}
 
 
 @dataclass(frozen=True)

@@ -134,12 +134,7 @@ func (h *Hub) cancelLocked(d *delivery, cause error) {
 	case m.Kind == api.KindOutbox:
 		h.stopWorkLocked(d, stopOrder{answered: cause, silent: cause})
 	case m.isQuery:
-		// A query's command runs until it finishes or times out, because interrupting it could leave a service down. A
-		// handler in a client is notified and decides whether to stop. In both cases, the message is settled only when
-		// the work has finished.
-		if l.command.Command == "" {
-			l.sendCancel(d, "")
-		}
+		// The handler continues, because interrupting it could leave a service down. Its answer settles the message.
 	default:
 		l.sendCancel(d, "")
 		h.settleLocked(m, result{err: cause, attempted: true})

@@ -18,8 +18,11 @@ import (
 
 // Handle delivers a send, a request or a push to a group, and waits for the result.
 func (h *Hub) Handle(ctx context.Context, m unicast.Message) ([]byte, error) {
-	msg := newMessage(ctx, fromMailbox(&m))
-	msg.isQuery = wiring.IsQuery(ctx)
+	caller, isQuery := wiring.CallerOf(ctx)
+	msg := newMessage(caller, fromMailbox(&m))
+	if isQuery {
+		msg.isQuery, msg.Deadline = true, time.Time{} // a client would stop its handler at the deadline
+	}
 	r := h.deliver(msg)
 	return r.reply, r.err
 }
