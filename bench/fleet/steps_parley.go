@@ -159,7 +159,7 @@ func (t *trial) commands() {
 			{"`members`", []string{"members", "--status", "alive", "--json"}},
 			{"`doctor`", []string{"doctor"}},
 			{"a reliable broadcast", []string{"broadcast", "--reliable", "--alive", "--topic", handlerTopic, "x"}},
-			{"a query", []string{"request", "--all", "--topic", handlerTopic, "x"}},
+			{"a query", []string{"request", "--all", "--to", "*", "--topic", handlerTopic, "x"}},
 		} {
 			title := c.title + " at " + at.title
 			begun, handledBefore := time.Now(), t.crowdStatus().Handled

@@ -53,7 +53,7 @@ func TestRequestAll(t *testing.T) {
 		t.Errorf("got %+v, want %q", r, want)
 	}
 
-	r = h.requestAll("--json", "fail")
+	r = h.requestAll("--to", "*", "--json", "fail")
 	replies := repliesByNode(t, r.out)
 	if failed := replies["web2"]; r.code != 6 || len(replies) != 4 || failed.ExitCode != 3 || *failed.Body != "so far\n" || replies["admin"].Code != api.CodeNoListener {
 		t.Errorf("to all nodes: got %+v, want exit code 6 and 4 replies, with web2 and admin failed", r)
@@ -72,7 +72,7 @@ func TestRequestAll(t *testing.T) {
 		t.Errorf("single request with --json: got %+v, want the exit code and the output", r)
 	}
 
-	for _, args := range [][]string{{"*", "web1"}, {"*"}, {"see web1, too"}} {
+	for _, args := range [][]string{{"*", "web1"}, {"*"}} {
 		if r := h.requestAll(args...); !strings.Contains(r.out, "web3:\n") {
 			t.Errorf("%q: got %+v, want a reply from web3", args, r)
 		}
@@ -80,9 +80,9 @@ func TestRequestAll(t *testing.T) {
 
 	// These mistakes must be rejected instead of sending the request to all nodes.
 	for args, want := range map[string]string{
-		"": "first argument is empty", "role=web": "write it as --to @role=web", "role=wbe": "write it as --to @role=wbe",
-		"web1": "like a node", "web9": "like a node", "w*": "like a node", "db,web2": "like a node", "web|x": "needs a group",
-		"--parallel=0": "between 1 and 1024", "--parallel=1025": "from 1 to 1024", "--lines": "cannot be combined", "--topic=$t": "reserved", "@role=web|--owner=k": "omit --owner",
+		"": "needs a target", "role=web": "needs a target", "web1": "needs a target", "web|x": "needs a target",
+		"*|--parallel=0": "between 1 and 1024", "*|--parallel=1025": "from 1 to 1024", "*|--lines": "cannot be combined", "*|--topic=$t": "reserved",
+		"@role=web|--owner=k": "omit --owner",
 	} {
 		if r := h.requestAll(strings.Split(args, "|")...); r.code != 1 || r.out != "" || !strings.Contains(r.err, want) {
 			t.Errorf("%q: got %+v, want exit code 1 and %q", args, r, want)

@@ -4,39 +4,8 @@ package main
 
 import (
 	"strings"
-	"syscall"
 	"testing"
-	"time"
 )
-
-func TestQueryWithoutATargetLeavesTimeToCancel(t *testing.T) {
-	h := newHost(t)
-	h.agent("node1")
-	h.listen("node1", "--exec", "tr a-z A-Z")
-	const warning = "press Ctrl-C within 3s"
-
-	start := time.Now()
-	p, _ := h.inTerminal("request", "--all", "--timeout", "1m", "webservers")
-	p.wantExit(0)
-	awaitStderr(t, p, "WEBSERVERS")
-	if took := time.Since(start); took < 3*time.Second || !strings.Contains(p.Err(), warning) {
-		t.Errorf("after %v, the terminal shows %q; want a warning and a wait", took, p.Err())
-	}
-
-	eventually(t, "Ctrl-C cancels the query", func() bool { // a busy machine may need more than three seconds to send the signal
-		p, _ = h.inTerminal("request", "--all", "--timeout", "1m", "webservers")
-		awaitStderr(t, p, warning)
-		_ = p.cmd.Process.Signal(syscall.SIGINT) // it may have exited already
-		eventually(t, "the query ends", func() bool { return strings.Contains(p.Err(), "parley: ") || strings.Contains(p.Err(), "replied in") })
-		return strings.Contains(p.Err(), "no node has received it")
-	})
-
-	p, _ = h.inTerminal("request", "--all", "--timeout", "1m", "--to", "*", "webservers")
-	awaitStderr(t, p, "WEBSERVERS")
-	if strings.Contains(p.Err(), warning) {
-		t.Errorf("with a target, the terminal shows %q; want no wait", p.Err())
-	}
-}
 
 func TestRolloutReportsWhereItStoppedWhenItsOutputCloses(t *testing.T) {
 	h, s := newHost(t), restartScripts{t, t.TempDir()}

@@ -123,11 +123,14 @@ func TestQueryTargets(t *testing.T) {
 	if r := h.requestAll("--to", "web3", "--to", "web2,web1", "--parallel", "1", "x"); r.code != 0 || r.out != "web3: x\nweb2: 0\nweb1: x\n" || r.err != "" {
 		t.Errorf("named nodes: got %+v, want replies from web3, web2 and web1 in that order", r)
 	}
-	if r := h.requestAll("webservers"); !strings.HasPrefix(r.err, `no --to was given, so this request goes to all nodes (4), with the body "webservers"`) {
-		t.Errorf("no target: got %+v, want a warning that the request goes to all nodes", r)
+	if r := h.requestAll("--to", "*", "web1"); !strings.Contains(r.out, "web3: web1\n") {
+		t.Errorf("all nodes: got %+v, want replies", r)
 	}
-	if r := h.requestAll("--to", "*", "web1"); !strings.Contains(r.out, "web3: web1\n") || strings.Contains(r.err, "no --to") {
-		t.Errorf("all nodes: got %+v, want replies without a warning", r)
+	for body, want := range map[string]string{"": "web1:\n", "-": "web1: input\n"} {
+		p := h.start("input", append([]string{"request", "--all", "--agent", "admin", "--to", "web1"}, strings.Fields(body)...)...)
+		if got := p.End(0); got != want {
+			t.Errorf("standard input with the body %q: got %q, want %q", body, got, want)
+		}
 	}
 
 	// None of these may reach a node.
@@ -141,6 +144,10 @@ func TestQueryTargets(t *testing.T) {
 		code int
 		want string
 	}{
+		{nil, 1, "needs a target"},
+		{[]string{"nginx"}, 1, "needs a target"},
+		{[]string{"@role=web", "@zone=a"}, 1, "looks like a second target"},
+		{[]string{"--to", "web1", "--header", "h=" + strings.Repeat("x", 1000)}, 1, "leave no room"},
 		{[]string{"--to", ""}, 1, "it is empty"},
 		{[]string{"--to", "web1", "--to", ""}, 1, "it is empty"},
 		{[]string{"--to", "web1", "web2"}, 1, "is a node; separate"},

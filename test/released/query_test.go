@@ -24,14 +24,14 @@ func TestQueriesWithAReleasedNode(t *testing.T) {
 	for _, topic := range []string{"t", "u"} {
 		query := []string{"request", "--all", "--wait", "--timeout", "1m", "--parallel", "1", "--topic", topic}
 		contains(t, today.Parley(append(query, "@role=web", "good")...).End(0), "old: good\ntoday: good\n")
-		fromOld, fromToday, _ := strings.Cut(today.Parley(append(query, "--json", "bad")...).End(6), "\n")
+		fromOld, fromToday, _ := strings.Cut(today.Parley(append(query, "--json", "*", "bad")...).End(6), "\n")
 		contains(t, fromOld, `"node":"old","outcome":"HANDLER FAILED"`, "exit status 3")
 		contains(t, fromOld, `"exit_code":3`, `"body":"xxx`)
 		contains(t, fromToday, `"exit_code":3`, `"body":"xxx`)
 	}
 
 	// The current CLI sends a query through the released agent.
-	contains(t, m.Parley("request", "--agent", "old", "--all", "--timeout", "1m", "--parallel", "1", "--topic", "t", "good").End(0), "old: good\ntoday: good\n")
+	contains(t, m.Parley("request", "--agent", "old", "--all", "--timeout", "1m", "--parallel", "1", "--topic", "t", "*", "good").End(0), "old: good\ntoday: good\n")
 	contains(t, m.Parley("request", "--agent", "old", "--all", "--timeout", "1m", "--topic", "t", "@role=web", "good").End(0), "old: good\n", "today: good\n")
 	m.Parley("request", "--agent", "old", "--all", "@role=db", "good").End(3)
 

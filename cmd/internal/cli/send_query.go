@@ -6,25 +6,23 @@ import (
 	"os"
 	"os/signal"
 	"syscall"
-	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/agent/admin"
 	"github.com/parley-mesh/parley/cmd/internal/cli/command"
 	"github.com/parley-mesh/parley/internal/control/api"
-	"github.com/parley-mesh/parley/internal/messaging/queries"
 )
 
 // This file implements "parley request --all".
 
 const queryHelp = `
 
-With --all, the request goes to every node of --to, and BODY is optional. Replies are printed as
-they arrive, each line after the name of its node. Nodes that have failed or left in the last 30
-seconds count as failures, unless you pass --alive. Nodes that left earlier appear only if --to
-names them. --json prints one object for each node. The exit code is 6 if any node failed, and 3
-if there is none.
+With --all, the request goes to every node of --to. BODY is optional, and standard input is read
+only for "-". Replies are printed as they arrive, each line after the name of its node. Nodes that
+have failed or left in the last 30 seconds count as failures, unless you pass --alive. Nodes that
+left earlier appear only if --to names them. --json prints one object for each node. The exit code
+is 6 if any node failed, and 3 if there is none.
 
---timeout applies to each node. A command that has started runs to its end, even after that
+--timeout applies to each node. A handler that has started runs to its end, even after that
 timeout or Ctrl-C. For a rolling restart, use --parallel 1 --fail-fast. If it stops, the summary
 shows the command that resumes it.`
 
@@ -75,15 +73,13 @@ func (o *requestOptions) requestAll(ctx context.Context, c *command.Invocation) 
 		return o.connect(connecting, c, func(_ context.Context, m admin.Cluster) error {
 			audience, err := findAudience(ctx, m, q)
 			if err == nil {
-				err = target.confirm(ctx, c, m, q, audience)
+				err = rejectNodeAsBody(ctx, m, q, c.Arg(target.bodyAt))
 			}
 			if err != nil {
 				return err
 			}
-			if _, marked := queries.NewID(q.Headers); marked == q.Headers {
-				c.Notice("the headers leave no room for that of a query, so a timeout or Ctrl-C stops the commands; use fewer or shorter headers")
-			}
-			resume := resumeHint{call: c, order: audience.Nodes, bodyArgs: c.Args[target.bodyAt:], readsInput: o.readsInput(c, target) && len(q.Body) > 0}
+			readsInput := o.file == "-" || c.Arg(target.bodyAt) == "-"
+			resume := resumeHint{call: c, order: audience.Nodes, bodyArgs: c.Args[target.bodyAt:], readsInput: readsInput}
 			report := newQueryReport(c, q, audience, o.json, resume)
 			q.OnWatch = report.noteWatch
 			return runQuery(ctx, m, q, audience, report)
@@ -126,28 +122,10 @@ func (o *requestOptions) query(c *command.Invocation, target queryTarget) (api.Q
 	if err := q.Check(); err != nil {
 		return q, err
 	}
-	switch {
-	case len(c.Args) > target.bodyAt || o.file != "":
+	if len(c.Args) > target.bodyAt || o.file != "" {
 		q.Body, err = messageBody(c, target.bodyAt, o.file)
-	case c.HasInput():
-		q.Body, err = readOptionalBody(c)
 	}
 	return q, err
-}
-
-func (o *requestOptions) readsInput(c *command.Invocation, target queryTarget) bool {
-	return o.file == "-" || o.file == "" && (len(c.Args) == target.bodyAt || c.Arg(target.bodyAt) == "-")
-}
-
-// readOptionalBody reads standard input, which may be empty. It prints a notice if the read blocks, because the user
-// may not realize that standard input is an open pipe, as under ssh.
-func readOptionalBody(c *command.Invocation) ([]byte, error) {
-	const noticeDelay = 3 * time.Second
-	note := time.AfterFunc(noticeDelay, func() {
-		c.Notice("reading the body from standard input; to send none, redirect it from %s", os.DevNull)
-	})
-	defer note.Stop()
-	return readBody("standard input", c.Stdin)
 }
 
 func (o *requestOptions) checkQueryFlags() error {

@@ -232,7 +232,7 @@ func (r *queryReport) finish() error {
 		counts = append(counts, "and other nodes may exist")
 	}
 	if len(r.mayBeRunning) > 0 {
-		r.call.Notice("the command may still be running on: %s", display.Line(strings.Join(slices.Sorted(maps.Keys(r.mayBeRunning)), ", ")))
+		r.call.Notice("the handler may still be running on: %s", display.Line(strings.Join(slices.Sorted(maps.Keys(r.mayBeRunning)), ", ")))
 	}
 	if (r.isRollout || r.skipped > 0) && len(r.remaining) > 0 && !r.isPartial {
 		r.resume.print(r.remaining, len(r.mayBeRunning) > 0)
