@@ -51,6 +51,8 @@ type Agent struct {
 	reloading sync.Mutex // serializes reloads, and blocks them until startup has finished
 	reloaded  atomic.Pointer[api.Reload]
 
+	configuredTags map[string]string // as of the start or the latest reload; guarded by reloading
+
 	tagsMu   sync.Mutex
 	watchers sync.WaitGroup // goroutines that exit when ctx is cancelled
 
@@ -110,15 +112,6 @@ func (a *Agent) Tags(_ context.Context, change api.TagChange) (map[string]string
 		return nil, tagFault(err)
 	}
 	return tags, nil
-}
-
-func (a *Agent) replaceTags(tags map[string]string) error {
-	a.tagsMu.Lock()
-	defer a.tagsMu.Unlock()
-	if maps.Equal(tags, a.tags()) {
-		return nil
-	}
-	return a.Cluster.SetTags(tags)
 }
 
 func (a *Agent) tags() map[string]string {

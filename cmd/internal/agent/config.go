@@ -73,12 +73,11 @@ type Settings struct {
 	Ports    []tunnel.Spec
 	Maps     []mapset.Spec
 	LogLevel slog.Level
-	Tags     map[string]string // nil if the configuration file does not control the tags
+	Tags     map[string]string // only the differences from the previous Settings or the Config are applied
 
 	EventHandlers []eventhandler.Spec
 
 	NeedRestart []string // changed keys that a reload cannot apply
-	Warnings    []string // about values that are valid, but probably mistakes
 }
 
 // Check returns the fault that Start would return for an invalid setting. It binds no port and changes no file. Start

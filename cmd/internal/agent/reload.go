@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -68,9 +69,7 @@ func (a *Agent) reload(ctx context.Context, opts api.ReloadOptions) (result api.
 		return errors.New(result.Error)
 	})
 	result.Time = time.Now()
-	stored := result
-	stored.Warnings = nil
-	a.reloaded.Store(&stored)
+	a.reloaded.Store(new(result))
 	result.Identity = a.identity()
 	return result, started
 }
@@ -146,14 +145,11 @@ func (a *Agent) reloadFileLocked(ctx context.Context, opts api.ReloadOptions) (a
 	a.cfg.LogLevel.Set(s.LogLevel)
 	result, started := a.handlers.apply(ctx, s.Handlers, opts.Workers)
 	a.eventHandlers.apply(s.EventHandlers, &result)
-	result.NeedRestart, result.Warnings = s.NeedRestart, s.Warnings
+	result.NeedRestart = s.NeedRestart
 	result.Maps = mapChange(mapsBefore, a.maps.Specs())
 	log.Info("configuration reloaded: handler, event-handler, port, map, log-level and tag apply now, other keys after a restart", "log-level", s.LogLevel.String())
 	if len(s.NeedRestart) > 0 {
 		log.Warn("changed keys require a restart", "keys", strings.Join(s.NeedRestart, ","))
-	}
-	for _, warning := range s.Warnings {
-		log.Warn(warning)
 	}
 	return result, started, nil
 }
@@ -172,16 +168,30 @@ func (a *Agent) applyFallibleLocked(s Settings) error {
 	return err
 }
 
+// applyTagsAndPortsLocked changes only the tags that were edited in the file, so that it does not undo Agent.Tags.
 func (a *Agent) applyTagsAndPortsLocked(s Settings) error {
-	if s.Tags == nil {
+	if maps.Equal(s.Tags, a.configuredTags) {
 		return a.tunnels.Apply(s.Ports)
 	}
-	before := a.tags()
-	if err := a.replaceTags(s.Tags); err != nil {
+	a.tagsMu.Lock()
+	defer a.tagsMu.Unlock()
+	before, tags := a.tags(), a.tags()
+	for key := range a.configuredTags {
+		if _, stays := s.Tags[key]; !stays {
+			delete(tags, key)
+		}
+	}
+	for key, value := range s.Tags {
+		if old, existed := a.configuredTags[key]; !existed || old != value {
+			tags[key] = value
+		}
+	}
+	if err := a.Cluster.SetTags(tags); err != nil {
 		return err
 	}
 	if err := a.tunnels.Apply(s.Ports); err != nil {
-		return errors.Join(err, a.replaceTags(before))
+		return errors.Join(err, a.Cluster.SetTags(before))
 	}
+	a.configuredTags = s.Tags
 	return nil
 }

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"net/http/httptest"
 	"os"
 	"path/filepath"
@@ -227,4 +228,23 @@ func TestLeaveTimeoutReportsMaximumShutdownTime(t *testing.T) {
 	if err := os.WriteFile(finish, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
+}
+
+func TestReloadAppliesOnlyEditedTags(t *testing.T) {
+	t.Parallel()
+	file := map[string]string{"role": "web", "zone": "a", "rack": "1"}
+	a := startAgentWith(t, Config{LogLevel: new(slog.LevelVar), Reread: func() (Settings, error) { return Settings{Tags: maps.Clone(file)}, nil }})
+	reload := func(want map[string]string) {
+		t.Helper()
+		if _, err := a.Reload(t.Context(), api.ReloadOptions{}); err != nil || !maps.Equal(a.tags(), want) {
+			t.Errorf("got %v, %v; want %v", a.tags(), err, want)
+		}
+	}
+	reload(file)
+	if _, err := a.Tags(t.Context(), api.TagChange{Delete: []string{"role"}, Set: map[string]string{"zone": "b", "state": "draining"}}); err != nil {
+		t.Fatal(err)
+	}
+	reload(map[string]string{"zone": "b", "rack": "1", "state": "draining"})
+	file = map[string]string{"role": "web", "zone": "c", "new": ""}
+	reload(map[string]string{"zone": "c", "new": "", "state": "draining"})
 }

@@ -92,6 +92,7 @@ func newAgent(cfg Config, ports ports) (*Agent, error) {
 		mux: unicast.NewMux(), leases: leases{held: make(map[string]*lease)}, readyFile: readyFile{path: cfg.ReadyFile},
 		started: time.Now(), ready: make(chan struct{}), left: make(chan struct{}), done: make(chan struct{}),
 	}
+	a.configuredTags = cfg.Cluster.Tags
 	a.eventHandlers.agent = a
 	a.topicChecks.query = a.queryGroup
 	a.printer = newPrinter(cfg.Output, a.log)

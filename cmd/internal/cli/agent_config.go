@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"log/slog"
-	"maps"
 	"net/netip"
 	"os"
 	"slices"
@@ -260,14 +259,9 @@ func rereadConfig(c *command.Invocation) (s agent.Settings, err error) {
 	if err != nil {
 		return s, err
 	}
-	if fresh.tagFrom <= command.FromFile { // otherwise keep the current tags, which "parley tags" may have changed
-		tags, err := parseTags(fresh.tag)
-		if err != nil {
-			return s, err
-		}
-		s.Tags = make(map[string]string)
-		maps.Copy(s.Tags, tags)
-		s.Warnings = tagWarnings(fresh.tag, command.FromFile)
+	s.Tags, err = parseTags(fresh.tag)
+	if err != nil {
+		return s, err
 	}
 	atStart := c.Settings()
 	for key, now := range again.Settings() {

@@ -56,9 +56,7 @@ func (o *reloadOptions) Run(ctx context.Context, c *command.Invocation) error {
 		if err != nil {
 			return err
 		}
-		warn(c, result.Warnings)
 		if o.json {
-			result.Warnings = nil
 			return c.PrintJSON(result)
 		}
 		c.Notice("reloaded: %s added, %d replaced, %d removed, %d unchanged", counted(result.Added, "handler"), result.Replaced, result.Removed, result.Unchanged)

@@ -93,6 +93,15 @@ func TestRejectedValuesGetAdvice(t *testing.T) {
 		{args: "agent --join ,", want: "--join"},
 		{args: "agent --advertise --join 127.0.0.1", want: "--advertise requires a value"},
 		{args: "ca init --out x", want: `"parley ca issue" accepts it`},
+		{args: "send --idempotency-key=", want: "--idempotency-key is empty"},
+		{args: "send", env: "PARLEY_SEND_IDEMPOTENCY_KEY=", want: "--idempotency-key is empty"},
+		{args: "send", file: "[send]\nidempotency-key = ''", want: "--idempotency-key is empty"},
+		{args: "request", env: "PARLEY_REQUEST_OWNER=", want: "--owner is empty"},
+		{args: "send", env: "PARLEY_SEND_TTL=", want: "--ttl is empty"},
+		{args: "send --file=", want: "--file is empty"},
+		{args: "listen --exec=", want: "--exec is empty"},
+		{args: "subscribe --worker=", want: "--worker is empty"},
+		{args: "members --forget --name=", want: "--name is empty"},
 		{args: "reply orders", want: "parley listen"},
 	} {
 		err := setting(t, environment(c.env), func(*command.Invocation) {}, append(strings.Fields(c.args), "--config", write(t, c.file))...)

@@ -61,7 +61,6 @@ type invited struct {
 }
 
 func (o *caInviteOptions) Run(ctx context.Context, c *command.Invocation) error {
-	warnOfTagFlag(c)
 	tags, err := parseTags(o.tags)
 	if err != nil {
 		return err

@@ -67,7 +67,6 @@ func (o *caIssueOptions) Run(_ context.Context, c *command.Invocation) error {
 	if err != nil {
 		return err
 	}
-	warnOfTagFlag(c)
 	tags, err := parseTags(slices.DeleteFunc(o.tags, func(tag string) bool { return tag == noTags }))
 	if err != nil {
 		return err

@@ -63,7 +63,7 @@ type membersOptions struct {
 
 func (o *membersOptions) Flags(f *command.Flags) {
 	f.String(&o.name, "name", "only names that match the glob `PATTERN`, or a regular expression between slashes").
-		Alias("n").Complete(o.completeNames)
+		Alias("n").Complete(o.completeNames).NotEmpty()
 	f.List(&o.status, "status", "only nodes with this `STATUS`: alive, left or failed; repeatable").Choices(memberStatuses...)
 	f.List(&o.tags, "tag", "only nodes with this gossip tag, `KEY` or KEY=VALUE (a glob); repeatable")
 	f.Bool(&o.watch, "watch", "keep updating the list until interrupted; with --json, print each member again when it changes")
@@ -82,12 +82,6 @@ func (o *membersOptions) Run(ctx context.Context, c *command.Invocation) error {
 	keep, err := memberFilter(o.name, o.status, o.tags)
 	if err != nil {
 		return err
-	}
-	warnOfTagFlag(c)
-	for _, tag := range o.tags {
-		if key, _, _ := strings.Cut(tag, "="); strings.Contains(key, ",") {
-			c.Notice("warning: %s is read as one tag key, which no node can have; repeat --tag for each tag", quote(key))
-		}
 	}
 	switch {
 	case o.watch && o.forget:
@@ -231,8 +225,11 @@ func memberFilter(name string, status, tags []string) (func(api.Member) bool, er
 		}
 	}
 	for _, t := range tags {
-		if _, pattern, _ := strings.Cut(t, "="); !validGlob(pattern) {
-			return nil, usage("--tag %s is not a valid pattern", quote(t))
+		if key, pattern, _ := strings.Cut(t, "="); strings.Contains(key, ",") || !validGlob(pattern) {
+			return nil, usage("--tag %s is not a valid pattern for one tag; repeat --tag for each tag", quote(t))
+		}
+		if err := checkSingleTag(t); err != nil {
+			return nil, err
 		}
 	}
 	return func(m api.Member) bool {

@@ -19,7 +19,8 @@ func tagsCommand() *command.Command {
 		Name: "tags", Category: "Cluster",
 		Summary: "show, set or delete the local agent's tags",
 		Description: `Tags are KEY=VALUE pairs that are gossiped to every member. Use "parley members --tag" to find
-nodes by tag. A change lasts until the agent exits or reloads its configuration.`,
+nodes by tag. A change lasts until the agent exits, or until you edit that tag in its
+configuration file and reload it.`,
 		Examples: `
 $ parley tags
 $ parley tags set role=web zone=b
@@ -61,49 +62,23 @@ func parseTags(args []string) (map[string]string, error) {
 		if !ok || key == "" {
 			return nil, usage("invalid tag %s; use KEY=VALUE", quote(arg))
 		}
+		if err := checkSingleTag(arg); err != nil {
+			return nil, err
+		}
 		tags[key] = value
 	}
 	return tags, nil
 }
 
-const fromArguments = command.FromDefault
-
-// tagWarnings returns a warning for each KEY=VALUE that looks like several tags. It is not an error, because such
-// values are valid. The advice uses the syntax of the tags' source, such as a flag or a file.
-func tagWarnings(tags []string, from command.Source) (warnings []string) {
-	for _, tag := range tags {
-		meant := suggest.Tags(tag)
-		if meant == nil {
-			continue
-		}
-		join := func(spell func(string) string, separator string) string {
-			var words []string
-			for _, tag := range meant {
-				words = append(words, spell(tag))
-			}
-			return strings.Join(words, separator)
-		}
-		var advice string
-		switch from {
-		case fromArguments:
-			advice = join(display.Word, " ")
-		case command.FromFile:
-			advice = "tag = [" + join(quote, ", ") + "]"
-		case command.FromEnv:
-			advice = display.Word(strings.Join(meant, ",")) + " in the variable"
-		case command.FromFlag:
-			advice = "--tag " + join(display.Word, " --tag ")
-		}
-		key, value, _ := strings.Cut(tag, "=")
-		warnings = append(warnings, sprintf("%q is one tag, %s, with the value %q; for %d tags, write %s", tag, key, value, len(meant), advice))
+// checkSingleTag rejects text such as "role=web,zone=a", which as one tag would put the node in neither group.
+func checkSingleTag(tag string) error {
+	if meant := suggest.Tags(tag); meant != nil {
+		return usage("invalid tag %s; specify each tag separately: %s", quote(tag), display.Line(strings.Join(meant, " and ")))
 	}
-	return warnings
+	return nil
 }
 
-func warnOfTagFlag(c *command.Invocation) {
-	tag := c.Settings()["tag"]
-	warn(c, tagWarnings(tag.Values, tag.From))
-}
+func warnOfTagFlag(*command.Invocation) {}
 
 func warn(c *command.Invocation, warnings []string) {
 	for _, w := range warnings {
@@ -131,9 +106,6 @@ func (o *tagsOptions) Run(ctx context.Context, c *command.Invocation) error {
 	change, err := o.change(c.Args)
 	if err != nil {
 		return err
-	}
-	if change.Set != nil {
-		warn(c, tagWarnings(c.Args, fromArguments))
 	}
 	return o.withAgent(ctx, c, func(ctx context.Context, a *admin.Client) error {
 		tags, err := a.Tags(ctx, change)

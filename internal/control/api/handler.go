@@ -72,7 +72,6 @@ type Reload struct {
 	NeedRestart []string `json:"need_restart,omitempty"` // changed keys that apply only after a restart
 
 	Identity *Identity `json:"identity,omitempty"` // the identity in effect afterwards; only in the response to a reload
-	Warnings []string  `json:"warnings,omitempty"` // about the configuration file; only in the answer to a reload
 }
 
 // MapChange lists maps together with their options.
