@@ -179,7 +179,7 @@ func (b *bed) profile() cluster.Profile {
 func (b *bed) agent(host int) {
 	name := hostNames[host]
 	args := []string{"agent", "--identity", name, "--bind", "0.0.0.0:7946", "--profile", string(b.profile()),
-		"--ready-file", name + ".ready", "--files", "incoming", "--http", gatewayAddress}
+		"--ready-file", name + ".ready", "--files", "incoming", "--http", gatewayAddress, "--print", "on"}
 	if host != far {
 		args = append(args, "--join", gossipAddress(far))
 	}

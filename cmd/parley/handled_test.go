@@ -57,7 +57,8 @@ func TestMisspeltTopic(t *testing.T) {
 	one := h.agent("node1", "--data-dir", h.dataDir("node1"))
 	two := h.agent("node2", "--join", one.addr)
 	worker := h.listen("node2", "--topic", "orders.new", "--exec", "cat")
-	h.must("send", "-a", "node1", "--wait", "node2", "hello")
+	h.must("send", "-a", "node1", "--wait", "--topic", "orders.new", "node2", "hello")
+	h.fails(7, []string{"no listener for topic default"}, "send", "-a", "node1", "node2", "typo") // the agent's output is no terminal
 	for _, verb := range []string{"send node2", "request node2", "push node2", "send --outbox node2", "broadcast --reliable"} {
 		r := h.checked("node1", append(strings.Fields(verb), "-a", "node1", "--topic", "oders.new", "typo")...)
 		if said := r.out + r.err; r.code != 7 || !strings.Contains(said, "NOT DELIVERED") || !strings.Contains(said, "did you mean orders.new?") {
@@ -67,7 +68,6 @@ func TestMisspeltTopic(t *testing.T) {
 	push := []string{"push", "--join", one.addr, "node2", "--topic", "oders.new", "typo"}
 	h.check(h.checked("node1", push...), 7, []string{"did you mean orders.new?"}, push...)
 	h.fails(1, []string{`"orders.*"`}, "listen", "-a", "none", "--topic", "orders.>")
-	two.awaitStdout(` send from node1 default 5B "hello"`)
 	if printed := two.out.String() + worker.out.String(); strings.Contains(printed, "typo") || len(h.waiting("node1")) > 0 {
 		t.Errorf("a rejected message was printed or stored:\n%s", printed)
 	}

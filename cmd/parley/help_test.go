@@ -95,6 +95,9 @@ func newStage(h *host, verb, script string) *stage {
 	s := &stage{host: h, addresses: map[string]string{"0.0.0.0:7946": "127.0.0.1:0"}}
 	s.installProgram()
 	s.env = append(s.env, "PARLEY_PRINT=", "PARLEY_PROFILE=")
+	if verb == "" {
+		s.env = append(s.env, "PARLEY_PRINT=on") // a reader's agents run in terminals, where they print
+	}
 	if verb == "sp surveyor" {
 		s.env = append(s.env, "PARLEY_SP_RECV_TIMEOUT=1m") // the host's PARLEY_TIMEOUT does not raise this default of 5 s
 	}

@@ -3,8 +3,6 @@
 package main
 
 import (
-	"errors"
-	"fmt"
 	"os"
 	"os/exec"
 	"os/signal"
@@ -12,7 +10,7 @@ import (
 	"syscall"
 	"testing"
 
-	"golang.org/x/sys/unix"
+	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
 // inShell starts parley from a shell script, which must end with exec "$@". The test is skipped if the system does
@@ -49,21 +47,8 @@ func (h *host) inTerminal(args ...string) (p *process, hangUp func()) {
 	if signal.Ignored(syscall.SIGHUP) { // as under nohup; children inherit that unless the signal is caught
 		signal.Notify(make(chan os.Signal, 1), syscall.SIGHUP)
 	}
-	fd, err := unix.Open("/dev/ptmx", unix.O_RDWR|unix.O_NOCTTY|unix.O_CLOEXEC|unix.O_NONBLOCK, 0)
-	if err != nil {
-		h.t.Skipf("needs a terminal: %v", err)
-	}
-	screen := os.NewFile(uintptr(fd), "terminal")
+	screen, tty := harness.OpenTerminal(h.t)
 	hangUp = func() { screen.Close() }
-	h.t.Cleanup(hangUp)
-	n, err := unix.IoctlGetUint32(fd, unix.TIOCGPTN)
-	if err = errors.Join(err, unix.IoctlSetPointerInt(fd, unix.TIOCSPTLCK, 0)); err != nil {
-		h.t.Fatal(err)
-	}
-	tty, err := os.OpenFile(fmt.Sprint("/dev/pts/", n), os.O_RDWR|unix.O_NOCTTY, 0)
-	if err != nil {
-		h.t.Fatal(err)
-	}
 	defer tty.Close()
 	p = h.shellProcess(&syscall.SysProcAttr{Setsid: true, Setctty: true}, tty, `exec "$@" >&0 2>&0`, args...)
 	p.screen = screen
@@ -149,7 +134,7 @@ func TestHandlersInTerminal(t *testing.T) {
 
 func TestTagsInTerminal(t *testing.T) {
 	h := newHost(t)
-	h.agent("node1", "--tag", "role=web,zone=a").awaitStderr("is one tag")
+	h.agent("node1", "--tag", "zones=a,b")
 	tags, _ := h.inTerminal("tags")
-	tags.awaitStderr(`role="web,zone=a"`)
+	tags.awaitStderr(`zones="a,b"`)
 }

@@ -25,7 +25,7 @@ func TestSendAndRequest(t *testing.T) {
 	h.must("send", "--agent", "node1", "node2", "\x1b[2J\nnode9: hi")
 	two.awaitStdout(`"\x1b[2J\nnode9: hi"` + "\n")
 	h.must("send", "--agent", "node1", "node2", strings.Repeat("long ", 100))
-	two.awaitStdout(`B more`)
+	two.awaitStdout(` 500B "` + strings.Repeat("long ", 100) + `"`)
 	// A node can send to itself.
 	h.must("send", "--agent", "node2", "node2", "note to self")
 	two.awaitStdout("note to self")

@@ -39,7 +39,7 @@ var importers = map[string][]string{
 	"golang.org/x/sys/windows":              {"cmd"},
 	"go.uber.org/goleak":                    {"internal/testutil/testwait"},
 	"pgregory.net/rapid":                    {"internal/testutil/property"},
-	"golang.org/x/sys/unix":                 {"cmd", "outbox", "internal/control/socket"},
+	"golang.org/x/sys/unix":                 {"cmd", "outbox", "internal/control/socket", "test/tools/harness"},
 }
 
 // flagUsers lists the only packages that may import the command framework.

@@ -73,7 +73,7 @@ func TestComposeCommands(t *testing.T) {
 	start(node, "node1", seed).Await("parley agent node1")
 	start(node, "node2", "127.0.0.1:0").Await("joined")
 	start(node, "node3", "127.0.0.1:0").Await("joined")
-	s.Parley("send", "--agent", "node3", "node2", "hello").End(0)
+	s.Parley("ping", "--agent", "node3", "--count", "1", "node2").End(0)
 	s.Parley("send", "--agent", "node3", "--outbox", "node2", "needs a data directory").End(0)
 }
 
@@ -153,7 +153,7 @@ func TestKubernetesCommands(t *testing.T) {
 			secret = first.exec("authority", "sh", "-c", caCommand(t, "invite --tag")).End(0)
 		}
 		worker.join(secret)
-		worker.follow(step{command: "parley send parley-0 hello", comment: repeatMark})
+		worker.follow(step{command: "parley ping --count 1 parley-0", comment: repeatMark})
 		first.exec("authority", "sh", "-c", fmt.Sprintf("parley send --wait worker-5d8f-%d hello 2>&1 | grep policy", i)).End(0)
 	}
 

@@ -176,15 +176,19 @@ func (s *shell) start(next step) {
 	if isAgent {
 		command += " --ready-file " + ready
 	}
-	script := "exec " + command
-	if !isInit { // init omits its invitations if stdout is the same pipe as its log
-		script = "exec 2>&1; " + script
+	var p *harness.Process
+	switch {
+	case isInit: // init omits its invitations if stdout is the same pipe as its log
+		p = s.Start("sh", "-c", "exec "+command)
+	case isAgent: // an agent prints messages only on a terminal
+		p = s.StartOnTerminal("sh", "-c", "exec "+command)
+	default:
+		p = s.Start("sh", "-c", "exec 2>&1; exec "+command)
 	}
-	p := s.Start("sh", "-c", script)
 	s.terminals = append(s.terminals, p)
 	s.t.Cleanup(func() {
 		if p.Ended() && p.Wait() != 0 && (p.Wait() != -1 || !s.kills) {
-			s.t.Errorf("%s: %s failed: %s", next.where, command, p.Out())
+			s.t.Errorf("%s: %s failed: %s", next.where, command, p.Err()+p.Out())
 		}
 	})
 	switch {
@@ -232,7 +236,7 @@ func (s *shell) awaitTerminalOutput(next step) {
 	s.must(await(next, *patience, func() (string, bool) {
 		var outputs []string
 		for _, p := range s.terminals {
-			outputs = append(outputs, s.asOnThePage(p.Out()))
+			outputs = append(outputs, s.asOnThePage(p.Err()+p.Out()))
 		}
 		found := slices.ContainsFunc(outputs, func(output string) bool { return shows(next.lines, output, part) })
 		return strings.Join(outputs, "\n--- in the next terminal:\n"), found
@@ -245,7 +249,7 @@ var loopbackSeeds = regexp.MustCompile(`(?m)^the seeds are loopback addresses .*
 // asOnThePage replaces the test's directory and cluster name in output with those that the manual shows.
 func (s *shell) asOnThePage(output string) string {
 	output = loopbackSeeds.ReplaceAllString(output, "")
-	return strings.NewReplacer(s.Dir+"/.state", "/home/me/.local/state", s.Dir, "/home/me", filepath.Base(s.Dir), "parley").Replace(output)
+	return strings.NewReplacer(s.Dir+"/.state", "/home/me/.local/state", s.Dir, "/home/me", "\r\n", "\n", filepath.Base(s.Dir), "parley").Replace(output)
 }
 
 // optionalTools matches the programs that pages use and that a machine with only Go may lack.

@@ -18,7 +18,7 @@ import (
 
 func linesTo(w io.Writer) func(api.Message) error {
 	return func(m api.Message) error {
-		_, err := fmt.Fprintln(w, m.Line())
+		_, err := fmt.Fprintln(w, m.Line(api.MaxMessage))
 		return err
 	}
 }

@@ -68,7 +68,7 @@ func (o *agentOptions) agentConfig(ctx context.Context, c *command.Invocation) (
 func (o *agentOptions) configOf(c *command.Invocation, member membership, log *slog.Logger, level *slog.LevelVar) (cfg agent.Config, err error) {
 	cfg = agent.Config{
 		Join: o.join, Version: version().String(), Socket: o.socket, ReadyFile: o.readyFile, Files: o.files,
-		Output: messagePrinter(c, o.logsJSON()), Grace: o.grace, Notice: c.Notice, LogLevel: level,
+		Output: messagePrinter(c, o.logsJSON(), api.MaxMessage), Grace: o.grace, Notice: c.Notice, LogLevel: level,
 		Invited: member.planned || isInvited(o.Identity),
 	}
 	cfg.Started = func(info api.Info) { o.banner(c, info, log) }
@@ -296,5 +296,5 @@ func printMode(flag string, terminal bool) (hub.Print, error) {
 	case terminal:
 		return hub.PrintTerminal, nil
 	}
-	return hub.PrintLog, nil
+	return hub.PrintOff, nil
 }

@@ -17,10 +17,10 @@ groups. For published messages, use "parley subscribe".
 Without --topic, the listener receives all topics. "orders.*" matches every topic that
 begins with "orders.". A * before the end matches one dot-separated part: "orders.*.new".
 
-By default the listener prints each message, up to 256 bytes of its body, and the message
-counts as handled unless the topic has a handler (even one that is down) or you pass
---watch. --raw prints the whole body. --json prints it as "body", or as "body_base64" if it
-is not text.
+By default the listener prints each message, which then counts as handled unless the topic has
+a handler (even one that is down) or you pass --watch. Without --topic, printing never handles
+a stored message, or one for a group that is not in --group. --raw prints only the body. --json
+prints it as "body", or as "body_base64" if it is not text.
 
 With --exec, COMMAND runs for each message, with the body on standard input. Its standard
 output is the reply. A nonzero exit code is logged and returned to the sender as an error,
@@ -91,8 +91,8 @@ type listenOptions struct {
 func (o *listenOptions) Flags(f *command.Flags) {
 	f.List(&o.topics, "topic", "`TOPIC` or pattern to listen to; repeatable").Alias("t")
 	f.List(&o.groups, "group", "enter `GROUP` and also handle its messages; repeatable").Alias("g").Complete(o.enteredGroups)
-	f.String(&o.exec, "exec", "run the shell `COMMAND` for each message, and reply with its output").SuggestFor(execGuesses...).Alias("e").Verbatim()
-	f.String(&o.worker, "worker", "handle messages with the long-running shell `COMMAND`, which reads and writes JSON lines").Verbatim()
+	f.String(&o.exec, "exec", "run the shell `COMMAND` for each message, and reply with its output").SuggestFor(execGuesses...).Alias("e").Verbatim().NotEmpty()
+	f.String(&o.worker, "worker", "handle messages with the long-running shell `COMMAND`, which reads and writes JSON lines").Verbatim().NotEmpty()
 	f.Int(&o.parallel, "parallel", "run up to `N` commands concurrently (default: 4, or 1 with --worker)").Alias("p").Source(&o.parallelFrom)
 	o.timeoutFlag(f)
 	f.Int(&o.count, "count", "exit after `N` messages; 0: no limit").Alias("c")

@@ -8,9 +8,12 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
-func messagePrinter(c *command.Invocation, asJSON bool) func(api.Message) error {
+// maxLoggedBody limits the body in a printed line, unless printing is what handles the message.
+const maxLoggedBody = 256
+
+func messagePrinter(c *command.Invocation, asJSON bool, maxBody int) func(api.Message) error {
 	if !asJSON {
-		return func(m api.Message) error { return c.Print(m.Line() + "\n") }
+		return func(m api.Message) error { return c.Print(m.Line(maxBody) + "\n") }
 	}
 	return func(m api.Message) error {
 		line, ok := appendPlainJSON(make([]byte, 0, 256), &m)

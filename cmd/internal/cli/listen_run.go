@@ -40,14 +40,16 @@ func (o *followOptions) Flags(f *command.Flags) {
 	o.AgentOptions.Flags(f)
 }
 
-func (o *followOptions) printer(c *command.Invocation) (func(api.Message) error, error) {
+func (o *followOptions) printer(c *command.Invocation, spec runner.Spec) (func(api.Message) error, error) {
 	switch {
 	case o.raw && o.json && o.rawFrom == o.jsonFrom:
 		return nil, usage("--raw and --json are different output formats; use only one of them")
 	case o.raw && (!o.json || o.rawFrom > o.jsonFrom):
 		return func(m api.Message) error { return c.PrintBodyLine(m.Body) }, nil
+	case spec.Line != "" || spec.Watch:
+		return messagePrinter(c, o.json, maxLoggedBody), nil
 	}
-	return messagePrinter(c, o.json), nil
+	return messagePrinter(c, o.json, api.MaxMessage), nil
 }
 
 // follow runs spec on the local agent until a signal arrives or --count is reached. It reconnects if the agent
@@ -56,7 +58,7 @@ func (o *followOptions) follow(ctx context.Context, c *command.Invocation, spec 
 	if o.count < 0 {
 		return usage("--count must be at least 0")
 	}
-	print, err := o.printer(c)
+	print, err := o.printer(c, spec)
 	if err != nil {
 		return err
 	}

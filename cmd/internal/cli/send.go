@@ -18,8 +18,8 @@ func sendCommand() *command.Command {
 handled. To reach subscribers, use "parley publish". The body is BODY, --file, or standard
 input ("-"). Put a body that begins with "-" after "--".
 
-A topic without a listener gives exit code 7. A message without a topic also counts as
-handled when the receiving agent prints it. Every error states one of these outcomes:
+A topic without a listener gives exit code 7, unless the receiving agent prints the message
+(see "parley help agent"). Every error states one of these outcomes:
 
    NOT DELIVERED   no handler saw the message, and none will
    UNKNOWN         the message may or may not have been handled

@@ -38,6 +38,10 @@ type ListenOptions struct {
 	// listener (ErrListenerCancelled).
 	ReturnTime time.Duration
 
+	// NoAnswers is set if the agent confirms each message on behalf of the client, once it has written the message.
+	// It is never sent over the socket.
+	NoAnswers bool
+
 	// Process identifies the client process, whose listeners all crash together. It is comparable, is nil if unknown,
 	// and is never sent over the socket.
 	Process any

@@ -17,8 +17,6 @@ const (
 	KindKept      = "kept" // published with Keep before the subscription started
 )
 
-const maxShown = 256
-
 // Sender returns the name of the node that sent m. For a plain SP peer it returns plain@ADDRESS, which is not a valid
 // node name.
 func (m Message) Sender() string {
@@ -29,8 +27,8 @@ func (m Message) Sender() string {
 }
 
 // Line formats m as one readable line: time, kind, sender, topic, size and body. The body is quoted, so that it
-// cannot control a terminal, and is truncated if it is long.
-func (m Message) Line() string {
+// cannot control a terminal, and is truncated after maxShown bytes.
+func (m Message) Line(maxShown int) string {
 	b := make([]byte, 0, 96+min(len(m.Body), maxShown))
 	b = m.Time.AppendFormat(b, "2006-01-02T15:04:05.000Z07:00")
 	b = append(b, ' ')
@@ -46,7 +44,7 @@ func (m Message) Line() string {
 	if len(body) > maxShown {
 		body = body[:maxShown]
 		// Do not truncate in the middle of a UTF-8 character.
-		for i := len(body) - 1; i >= len(body)-utf8.UTFMax; i-- {
+		for i := len(body) - 1; i >= max(len(body)-utf8.UTFMax, 0); i-- {
 			if utf8.RuneStart(body[i]) {
 				if !utf8.FullRune(body[i:]) {
 					body = body[:i]

@@ -26,7 +26,7 @@ func TestLine(t *testing.T) {
 		{"long, cut at a letter", "t", strings.Repeat("x", 255) + "é" + "x", `t 258B "` + strings.Repeat("x", 255) + `"… and 3B more`},
 		{"long binary", "t", strings.Repeat("\xff", 257), `t 257B "` + strings.Repeat(`\xff`, 256) + `"… and 1B more`},
 	} {
-		got := Message{Time: at, Kind: "send", From: "node1", Topic: c.topic, Body: []byte(c.body)}.Line()
+		got := Message{Time: at, Kind: "send", From: "node1", Topic: c.topic, Body: []byte(c.body)}.Line(256)
 		if want := "2026-01-02T03:04:05.678Z send from node1 " + c.want; got != want {
 			t.Errorf("%s:\n got %s\nwant %s", c.name, got, want)
 		}
@@ -39,7 +39,7 @@ func TestLine(t *testing.T) {
 // A plain SP peer is shown by its address, in a form that cannot be a node name.
 func TestSender(t *testing.T) {
 	plain := Message{Kind: "request", Plain: true, Remote: "[::1]:40000", Body: []byte("hello")}
-	if got, want := plain.Line(), ` request from plain@[::1]:40000 "" 5B "hello"`; !strings.HasSuffix(got, want) {
+	if got, want := plain.Line(256), ` request from plain@[::1]:40000 "" 5B "hello"`; !strings.HasSuffix(got, want) {
 		t.Errorf("got %s, want %s", got, want)
 	}
 	if err := codec.ValidName(plain.Sender()); err == nil {

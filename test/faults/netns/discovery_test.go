@@ -89,7 +89,7 @@ func TestFourPodsThatMeetInPairs(t *testing.T) {
 	var machines []*harness.Machine
 	for i, pod := range pods {
 		m := newMachine(t)
-		m.Host, m.Env = pod, append(m.Env, "PARLEY_PROFILE=lan", "GODEBUG=netdns=go")
+		m.Host, m.Env = pod, append(m.Env, "PARLEY_PROFILE=lan", "PARLEY_PRINT=on", "GODEBUG=netdns=go")
 		own := strings.NewReplacer("file:", "file:"+m.Dir, "$(POD_NAMESPACE)", "shop", "$(POD_IP)", pod.IP, "=/", "="+m.Dir+"/").Replace(manifest)
 		admitOnly(t, pod, manifest)
 		if i < 2 { // one pair uses the SRV records
@@ -139,7 +139,7 @@ func TestMulticastDiscovery(t *testing.T) {
 	for _, h := range hosts {
 		h.AddIPv6()
 		m := newMachine(t)
-		m.Host, m.Env = h, append(m.Env, "PARLEY_INSECURE=true")
+		m.Host, m.Env = h, append(m.Env, "PARLEY_INSECURE=true", "PARLEY_PRINT=on")
 		m.Start("ip", "route", "del", "default").End(0) // a network without a router
 		machines = append(machines, m)
 	}

@@ -462,7 +462,7 @@ func TestDoctorOnAgentWithoutBind(t *testing.T) {
 	w := newInternet(t, 3)
 	hub, hub2 := w.hubs()
 	e := &edge{t: t, machine: w.open("edge", openIP).machine("edge")}
-	e.Agent = &harness.Agent{Process: e.machine.Parley("agent", "--identity", "edge", "--join", seed)}
+	e.Agent = &harness.Agent{Process: e.machine.Parley("agent", "--identity", "edge", "--join", seed, "--print", "on")}
 	e.Await("this node is a leaf")
 	e.Await("cannot join through a leaf")
 	hub.Parley("send", "--wait", "edge", "to the laptop").End(0)

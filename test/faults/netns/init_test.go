@@ -22,6 +22,7 @@ type newcomer struct {
 func (s *station) newcomer() newcomer {
 	m := newMachine(s.net.t)
 	m.Env = slices.DeleteFunc(m.Env, func(kv string) bool { return strings.HasPrefix(kv, "PARLEY_PROFILE=") })
+	m.Env = append(m.Env, "PARLEY_PRINT=on")
 	m.Host = s.Host
 	return newcomer{m, s.name}
 }

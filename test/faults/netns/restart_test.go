@@ -51,7 +51,7 @@ func newRestartDriver(t *testing.T, c restarts.Case, nodes []*restarts.Node) *re
 	d := &restartDriver{t: t, c: c, shared: t.TempDir(), agents: make([]*harness.Process, c.Size)}
 	for _, host := range harness.Hosts(t, c.Size) {
 		m := newMachine(t)
-		m.Env = append(m.Env, "PARLEY_PROFILE=lan")
+		m.Env = append(m.Env, "PARLEY_PROFILE=lan", "PARLEY_PRINT=on")
 		m.Host = host
 		d.machines = append(d.machines, m)
 	}

@@ -68,7 +68,7 @@ ok "the authority lists three issuers"
 quietly compose run --rm -T authority ca revoke
 ok "the gossip key is replaced"
 quietly compose up --detach
-parley node1 send node2 "hello after another up" || fail "send exits $?"
+parley node1 ping --count 1 node2 || fail "ping exits $?"
 ok "another up does no harm"
 
 quietly compose stop node2
@@ -106,7 +106,7 @@ if [ "$(id -u)" -eq 0 ] && command -v nsenter >/dev/null && command -v iptables 
   for pair in "node1 node2" "node1 node3" "node2 node1" "node3 node1"; do
     eventually "the cut healed: ${pair% *} sees ${pair#* }" sees "${pair% *}" "${pair#* }" alive
   done
-  parley node2 send node1 "hello after the cut" || fail "send exits $?"
+  parley node2 ping --count 1 node1 || fail "ping exits $?"
   ok "and messages flow"
 else
   echo "SKIP: the partition needs root, nsenter and iptables"
@@ -116,5 +116,5 @@ fi
 quietly compose down --timeout 10
 quietly compose up --detach
 eventually "down and up: three nodes" counts node1 3
-parley node1 send node2 "hello" || fail "send exits $?"
+parley node1 ping --count 1 node2 || fail "ping exits $?"
 ok "and they believe each other"

@@ -24,7 +24,7 @@ func TestServiceOfAnotherUser(t *testing.T) {
 	m.must(service + "--unit listener parley listen --topic who --exec whoami")
 	m.must(service + "--unit subscriber parley subscribe news")
 	m.eventually(asShop+"parley request --topic who alone x", "shop")
-	m.must(asShop+"parley send alone hello", "handled by alone")
+	m.must(asShop+"parley send --topic who alone hello", "handled by alone")
 	m.eventually(asShop+"parley publish news extra && sudo journalctl -u subscriber", "extra")
 	t.Log("a service in the group sends, listens and subscribes")
 

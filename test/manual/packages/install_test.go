@@ -55,7 +55,7 @@ func TestDeb(t *testing.T) {
 	invitations := follow(t, machines, autoscale[:1])
 	followCloudInit(machines["worker-7"], invitations)
 	follow(t, machines, autoscale[1:])
-	host1.eventually("sudo parley send worker-7 hello", "handled by worker-7")
+	host1.eventually("sudo parley ping --count 1 worker-7", "worker-7")
 	t.Log("the commands for cloud-init join a machine under its hostname")
 
 	followLaptop(machines["laptop"], clipboard.Invitation.FindString(host1.must("sudo parley ca invite laptop")))

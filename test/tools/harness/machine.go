@@ -60,6 +60,16 @@ func (m *Machine) Start(path string, args ...string) *Process {
 	return Launch(m.t, cmd)
 }
 
+// StartOnTerminal is like Start, but standard output is a terminal, whose text goes to [Process.Err].
+func (m *Machine) StartOnTerminal(path string, args ...string) *Process {
+	m.t.Helper()
+	screen, tty := OpenTerminal(m.t)
+	defer tty.Close()
+	cmd := m.Host.Command(path, args...)
+	cmd.Dir, cmd.Env, cmd.Stdout = m.Dir, m.Env, tty
+	return LaunchWithScreen(m.t, cmd, screen)
+}
+
 func (m *Machine) Parley(args ...string) *Process {
 	m.t.Helper()
 	if m.Program != "" {
@@ -124,7 +134,7 @@ func (a *Agent) Run(args ...string) (stdout, stderr string, code int) {
 // Listen attaches a "parley listen" that prints the messages of all topics.
 func (a *Agent) Listen() *Process {
 	a.t.Helper()
-	p := a.Parley("listen")
+	p := a.Parley("listen", "--topic", "*")
 	p.Await("listening at " + a.Name)
 	return p
 }

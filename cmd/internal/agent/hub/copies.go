@@ -32,7 +32,7 @@ func (h *Hub) showLocked(m *message) {
 	a := h.audienceOfLocked(m.Group, m.Topic)
 	printersDecide := h.decideLocked(a, m.Kind, m.claim) == byPrinters
 	for _, l := range a.listeners {
-		if l.getsCopies() && !(l.role == prints && printersDecide) && h.isNewToLocked(l, m) {
+		if l.getsCopies() && !(printersDecide && l.mayConfirm(m.Kind, m.Group)) && h.isNewToLocked(l, m) {
 			h.copyToLocked(l, m, false)
 		}
 	}
@@ -69,7 +69,7 @@ func (h *Hub) forgetShown(m *message) {
 func (h *Hub) offerToPrintersLocked(m *message, a *audience) {
 	wasQueued := m.stage == queued
 	for _, l := range a.listeners {
-		if l.role != prints || l.presence != serving || slices.Contains(m.printers, l) {
+		if !l.mayConfirm(m.Kind, m.Group) || l.presence != serving || slices.Contains(m.printers, l) {
 			continue
 		}
 		m.printers = append(m.printers, l)

@@ -31,7 +31,7 @@ func (h *Hub) decideLocked(a *audience, kind string, c claim) decider {
 			return byHandlers
 		case l.role == answers:
 			isOwned = isOwned || l.presence.ownsTopics()
-		case l.role == prints && l.presence == serving:
+		case l.isServingPrinter() && l.mayConfirm(kind, a.group):
 			hasPrinter = true
 		}
 	}
@@ -42,10 +42,25 @@ func (h *Hub) decideLocked(a *audience, kind string, c claim) decider {
 		return byNobody
 	case hasPrinter && c == unclaimed:
 		return byPrinters
-	case h.isNodeWide(a.group) && h.mode.covers(kind, a.topic):
+	case a.group == "" && h.mode.covers(a.topic):
 		return byAgent
 	}
 	return byNobody
+}
+
+func (l *listener) isServingPrinter() bool { return l.role == prints && l.presence == serving }
+
+// mayConfirm reports whether l is a printing listener whose confirmation can count as handling a message. A listener
+// without a topic is usually there to observe, so it leaves the messages that a worker could handle later or elsewhere.
+// A stored message also needs proof that the client has it.
+func (l *listener) mayConfirm(kind, group string) bool {
+	switch {
+	case l.role != prints:
+		return false
+	case kind == api.KindOutbox:
+		return l.hasTopics && !l.opts.NoAnswers
+	}
+	return l.hasTopics || group == "" || slices.Contains(l.opts.Groups, group)
 }
 
 func (d decider) delivers() bool { return d != byNobody && d != byAwayHandler }

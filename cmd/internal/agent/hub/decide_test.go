@@ -69,7 +69,7 @@ func TestPrintingAFailingJobDoesNotHandleIt(t *testing.T) {
 		w.attach(t.Context(), api.ListenOptions{Answer: true, Limit: 1}, func(api.ListenerEvent) *api.Answer {
 			return &api.Answer{Verdict: api.NotNow, Err: "no database"}
 		})
-		looked := w.attach(t.Context(), api.ListenOptions{Limit: 1}, replyWith(""))
+		looked := w.attach(t.Context(), api.ListenOptions{Topics: allTopics, Limit: 1}, replyWith(""))
 		for range 2 { // both listeners have detached by the second attempt
 			if err := w.HandleOutbox(t.Context(), nil, job); !errors.Is(err, outbox.ErrNotNow) {
 				t.Errorf("got %v, want ErrNotNow", err)

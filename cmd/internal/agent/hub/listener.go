@@ -38,6 +38,7 @@ type listener struct {
 	number     uint64 // increases in the order of attachment
 	opts       api.ListenOptions
 	role       role
+	hasTopics  bool // the client has specified opts.Topics
 	activity
 	resumption
 	process    *process
@@ -78,11 +79,12 @@ type drain struct {
 }
 
 func newListener(opts api.ListenOptions, memory *budget.Budget) *listener {
-	if len(opts.Topics) == 0 {
+	hasTopics := len(opts.Topics) > 0
+	if !hasTopics {
 		opts.Topics = []string{"*"}
 	}
 	return &listener{
-		listenerID: rand.Text(), opts: opts, role: roleOf(opts), activity: newActivity(opts),
+		listenerID: rand.Text(), opts: opts, role: roleOf(opts), hasTopics: hasTopics, activity: newActivity(opts),
 		waiting: newQueue(memory), given: make(map[uint64]*delivery), wake: make(chan struct{}, 1),
 		process: new(process), abandoned: make(map[string]*delivery),
 	}

@@ -76,7 +76,7 @@ func (h *Hub) fullPrinterLocked(m *message) *listener {
 		return nil
 	}
 	return a.find(func(l *listener) bool {
-		return l.role == prints && l.presence == serving && !l.isStalled && l.isFull(m)
+		return l.mayConfirm(m.Kind, m.Group) && l.presence == serving && !l.isStalled && l.isFull(m)
 	})
 }
 

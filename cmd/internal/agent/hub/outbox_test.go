@@ -14,6 +14,8 @@ import (
 	"github.com/parley-mesh/parley/outbox"
 )
 
+var allTopics = []string{"*"}
+
 // An outbox retries a failed message and gives up after several failures, so a problem that the message did not cause
 // must not count as a failure.
 func TestOutboxMessages(t *testing.T) {
@@ -68,11 +70,11 @@ func TestOutboxMessages(t *testing.T) {
 		notNow(t, deliver(ctx, w.Hub)) // the listener is still busy
 	})
 	run("a printing listener does not confirm", func(t *testing.T, w *testHub, ctx context.Context) {
-		w.attach(ctx, api.ListenOptions{}, silent)
+		w.attach(ctx, api.ListenOptions{Topics: allTopics}, silent)
 		notNow(t, deliver(ctx, w.Hub))
 	})
 	run("a printing listener is stopped for an hour", func(t *testing.T, w *testHub, ctx context.Context) {
-		l, _ := w.Hub.attach(api.ListenOptions{Limit: 1})
+		l, _ := w.Hub.attach(api.ListenOptions{Topics: allTopics, Limit: 1})
 		done := make(chan error, 1)
 		go func() { done <- w.HandleOutbox(ctx, nil, outbox.Message{ID: "n2/s/1", From: "n2"}) }()
 		time.Sleep(time.Hour)
@@ -84,7 +86,7 @@ func TestOutboxMessages(t *testing.T) {
 	})
 	run("a confirmation comes between two attempts", func(t *testing.T, w *testHub, ctx context.Context) {
 		w.mode = PrintOff
-		l, _ := w.Hub.attach(api.ListenOptions{Limit: 1})
+		l, _ := w.Hub.attach(api.ListenOptions{Topics: allTopics, Limit: 1})
 		notNow(t, deliver(ctx, w.Hub))
 		ev, _ := w.next(l)
 		w.Answer(l.listenerID, ev.Seq, api.Answer{})
@@ -92,7 +94,7 @@ func TestOutboxMessages(t *testing.T) {
 		notNow(t, deliver(ctx, w.Hub))
 	})
 	run("a handler attaches while a printing listener is stalled", func(t *testing.T, w *testHub, ctx context.Context) {
-		printer, _ := w.Hub.attach(api.ListenOptions{})
+		printer, _ := w.Hub.attach(api.ListenOptions{Topics: allTopics})
 		done := make(chan error, 1)
 		go func() { done <- deliver(ctx, w.Hub) }()
 		synctest.Wait()
@@ -106,18 +108,18 @@ func TestOutboxMessages(t *testing.T) {
 		}
 	})
 	run("a second printing listener attaches while the first is stalled", func(t *testing.T, w *testHub, ctx context.Context) {
-		w.attach(ctx, api.ListenOptions{}, silent)
+		w.attach(ctx, api.ListenOptions{Topics: allTopics}, silent)
 		synctest.Wait()
 		done := make(chan error, 1)
 		go func() { done <- deliver(ctx, w.Hub) }()
 		synctest.Wait()
-		w.attach(ctx, api.ListenOptions{}, answer(""))
+		w.attach(ctx, api.ListenOptions{Topics: allTopics}, answer(""))
 		if err := <-done; err != nil || len(w.printedLines()) > 0 {
 			t.Errorf("got %v and printed %q, want nil and nothing", err, w.printedLines())
 		}
 	})
 	run("a printing listener detaches without confirming", func(t *testing.T, w *testHub, ctx context.Context) {
-		l, err := w.Hub.attach(api.ListenOptions{})
+		l, err := w.Hub.attach(api.ListenOptions{Topics: allTopics})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -129,7 +131,7 @@ func TestOutboxMessages(t *testing.T) {
 	})
 	run("a listener fails again and again", func(t *testing.T, w *testHub, ctx context.Context) {
 		heard := 0
-		w.attach(ctx, api.ListenOptions{}, func(r api.ListenerEvent) *api.Answer {
+		w.attach(ctx, api.ListenOptions{Topics: allTopics}, func(r api.ListenerEvent) *api.Answer {
 			if r.Type == api.ListenerMessage {
 				heard++
 			}

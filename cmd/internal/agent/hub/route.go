@@ -175,7 +175,7 @@ func (h *Hub) occupyLocked(d *delivery, now time.Time) {
 
 func (l *listener) mayQueue(m *message) bool {
 	switch {
-	case l.role == watches, l.role == prints && m.claim != unclaimed, l.waiting.hasOvertaken(m), !l.admits(m):
+	case l.role == watches, l.role == prints && (m.claim != unclaimed || !l.mayConfirm(m.Kind, m.Group)), l.waiting.hasOvertaken(m), !l.admits(m):
 		return false
 	case l.presence == serving:
 		return l.role == answers

@@ -12,23 +12,18 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// Print selects the messages that an agent prints and acknowledges when no listener handles them. Requests are never
-// printed.
+// Print selects the messages that an agent prints and acknowledges when no listener handles them. It never prints a
+// request, or a message for a group, which another member could handle.
 type Print int
 
 const (
-	PrintLog      Print = iota // messages without a topic, except those from outboxes
+	PrintOff      Print = iota // no messages
 	PrintTerminal              // messages without a topic
 	PrintOn                    // all messages
-	PrintOff                   // no messages
 )
 
-func (p Print) covers(kind, topic string) bool {
-	switch {
-	case kind == api.KindRequest, p == PrintOff, p == PrintLog && kind == api.KindOutbox:
-		return false
-	}
-	return p == PrintOn || topic == "" || topic == api.DefaultTopic
+func (p Print) covers(topic string) bool {
+	return p == PrintOn || p == PrintTerminal && (topic == "" || topic == api.DefaultTopic)
 }
 
 func (p Print) String() string {
@@ -131,8 +126,11 @@ func (h *Hub) noListenerLocked(a *audience, kind string) *NoListenerError {
 		e.detail = " " + wiretext.HandlerCannotRun + ": " + broken.command.Error + ")"
 	case a.isConfigured:
 		e.detail = h.cannotRun()
-	case kind == api.KindRequest && h.decideLocked(a, api.KindSend, unclaimed) == byPrinters:
+	case h.decideLocked(a, kind, unclaimed) == byNobody && a.find((*listener).isServingPrinter) != nil:
 		e.detail = " (its listeners only print)"
+		if kind != api.KindRequest {
+			e.detail = " (its listeners only observe; start one with this topic or with a handler)"
+		}
 	case !h.isNodeWide(a.group) && (nodeDecider == byHandlers || nodeDecider == byPrinters):
 		e.detail = " (its listeners have not entered the group)"
 	case matchAny(h.patterns, a.topic):

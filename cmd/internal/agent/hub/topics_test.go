@@ -17,7 +17,6 @@ import (
 func TestPrintModes(t *testing.T) {
 	for mode, want := range map[Print]string{
 		PrintOff:      "",
-		PrintLog:      "send default,push default,broadcast default",
 		PrintTerminal: "send default,push default,broadcast default,outbox default",
 		PrintOn:       "send default,push default,broadcast default,outbox default,send t,push t,broadcast t,outbox t",
 	} {
@@ -43,6 +42,52 @@ func TestPrintModes(t *testing.T) {
 	}
 }
 
+// Printing must not take a message from a worker that could handle it later or on another node.
+func TestWhatPrintingHandles(t *testing.T) {
+	const stored, direct, toTag, toGroup = "outbox ", "send ", "send @role=web", "send @g"
+	for name, c := range map[string]struct {
+		listener *api.ListenOptions // nil: the agent prints
+		want     []string
+	}{
+		"the agent":           {nil, []string{stored, direct}},
+		"no topic":            {&api.ListenOptions{}, []string{direct}},
+		"no topic in a group": {&api.ListenOptions{Groups: []string{"@g"}}, []string{direct, toGroup}},
+		"a topic":             {&api.ListenOptions{Topics: []string{"t"}}, []string{stored, direct, toTag}},
+		"every topic":         {&api.ListenOptions{Topics: []string{"*"}}, []string{stored, direct, toTag}},
+		"no answers":          {&api.ListenOptions{Topics: []string{"t"}, NoAnswers: true}, []string{direct, toTag}},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			w := newTestHub()
+			w.member = fakeMembership{}
+			defer w.Close()
+			seen := 0
+			if c.listener != nil {
+				w.mode = PrintOff
+				w.attach(t.Context(), *c.listener, func(ev api.ListenerEvent) *api.Answer {
+					if ev.Message != nil && ev.Message.Group != "@g" {
+						seen++
+					}
+					return &api.Answer{}
+				})
+			}
+			var handled []string
+			for _, message := range []string{stored, direct, toTag, toGroup} {
+				kind, group, _ := strings.Cut(message, " ")
+				err := w.deliver(newMessage(t.Context(), api.Message{Kind: kind, Group: group, Topic: "t"})).err
+				if err == nil {
+					handled = append(handled, message)
+				} else if !errors.Is(err, unicast.ErrNoListener) {
+					t.Errorf("%s, %s: got %v, want nil or ErrNoListener", name, message, err)
+				}
+			}
+			synctest.Wait()
+			if !slices.Equal(handled, c.want) || c.listener != nil && seen != 3 {
+				t.Errorf("%s: handled %q and showed %d messages, want %q and 3", name, handled, seen, c.want)
+			}
+		})
+	}
+}
+
 func TestNearTopics(t *testing.T) {
 	patterns := []string{"orders.new", "alerts", "billing.*", "region.eu", "shard1"}
 	for topic, want := range map[string]string{
@@ -60,7 +105,7 @@ func TestNearTopics(t *testing.T) {
 func TestWatchingIsNotHandling(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newTestHub()
-		w.mode = PrintLog
+		w.mode = PrintOff
 		seen := 0
 		w.attach(t.Context(), api.ListenOptions{Watch: true}, func(r api.ListenerEvent) *api.Answer {
 			if r.Message != nil {
@@ -88,7 +133,7 @@ func TestWatchingIsNotHandling(t *testing.T) {
 func TestReceivedMessageIsNotReportedAsNoListener(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newTestHub()
-		w.mode = PrintLog
+		w.mode = PrintOff
 		ctx, leave := context.WithCancel(t.Context())
 		defer leave()
 		w.attach(ctx, api.ListenOptions{}, func(r api.ListenerEvent) *api.Answer {

@@ -34,7 +34,7 @@ func (s *sse) clusterEvent(e api.Event) error {
 	return s.event(e.Type, e)
 }
 
-// messages streams the messages that arrive at the node. A message counts as handled
+// messages streams the messages that arrive at the node. Unless it is from an outbox, a message counts as handled
 // once it is written to the stream.
 func (c *apiCall) messages(ctx context.Context) (any, error) {
 	if err := api.CheckTopics(c.listener.Topics); err != nil {

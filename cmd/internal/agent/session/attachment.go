@@ -55,8 +55,9 @@ func (s *session) attach(f *frame.FromClient) error {
 	if s.greeted && f.Ref.IsZero() {
 		return usage("a frame of type %s requires a ref, which identifies its messages", f.Type)
 	}
+	opts.NoAnswers = !s.greeted && !isSubscription && !opts.Answer
 	ctx, cancel := context.WithCancelCause(s.ctx)
-	a := &attachment{session: s, ref: f.Ref, cancel: cancel, life: ctx, confirmsItself: !s.greeted && !isSubscription && !opts.Answer}
+	a := &attachment{session: s, ref: f.Ref, cancel: cancel, life: ctx, confirmsItself: opts.NoAnswers}
 	if err := s.attachments.add(a); err != nil {
 		cancel(nil)
 		return err

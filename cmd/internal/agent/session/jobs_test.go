@@ -79,7 +79,7 @@ func TestWhichAnswerIsAResult(t *testing.T) {
 func TestCopyGivesNoResult(t *testing.T) {
 	a := startWithOutbox(t)
 	printer, caller := a.connectWith(resultsHello), a.connect()
-	printer.send(`{"type":"listen","ref":1}`)
+	printer.send(`{"type":"listen","ref":1,"topics":["t"]}`)
 	printer.expect(frame.TypeAttached)
 	id := caller.store(`"node":"a","topic":"t","result":true`)
 	printer.answer(printer.expect(frame.TypeMessage), []byte("seen"))
