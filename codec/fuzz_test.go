@@ -134,7 +134,7 @@ func FuzzParseMetadata(f *testing.F) {
 			wantTyped(t, err)
 			return
 		}
-		if err := scanMsgpack(b); err != nil {
+		if err := scanMsgpack(b, nil); err != nil {
 			t.Errorf("ParseMetadata accepted invalid msgpack: %v", err)
 		}
 		shortest, err := m.Append(nil)
@@ -178,7 +178,7 @@ func FuzzUnmarshalMsgpack(f *testing.F) {
 		}
 		var v any
 		if err := (Msgpack{}).Unmarshal(b, &v); err != nil {
-			if scanMsgpack(b) != nil {
+			if scanMsgpack(b, nil) != nil {
 				wantTyped(t, err)
 			}
 			return

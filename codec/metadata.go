@@ -100,7 +100,7 @@ func (m *Metadata) Append(dst []byte) ([]byte, error) {
 		}
 	}
 	flags := flagIf(m.Leaving, flagLeaving) | flagIf(m.Observer, flagObserver) | flagIf(m.Leaf, flagLeaf)
-	b, err := marshalMsgpack([metadataElements]any{uint8(Version), flags, m.Name, m.Instance, m.Epoch, tags, services})
+	b, err := Msgpack{}.Marshal([metadataElements]any{uint8(Version), flags, m.Name, m.Instance, m.Epoch, tags, services})
 	if err != nil {
 		return dst, &FormatError{What: "metadata", Err: err}
 	}

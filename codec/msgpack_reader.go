@@ -9,6 +9,7 @@ const (
 	mpUint     msgpackType = "an integer"
 	mpNegative msgpackType = "a negative integer"
 	mpString   msgpackType = "a string"
+	mpBytes    msgpackType = "a byte string"
 	mpArray    msgpackType = "an array"
 	mpMap      msgpackType = "a map"
 	mpOther    msgpackType = "another type"
@@ -30,8 +31,8 @@ func (r *reader) msgpackHead() (_ msgpackType, n uint64) {
 		r.check("", fmt.Errorf("%w: msgpack type %#x", ErrType, c))
 	case c <= 0xc3: // nil, false, true
 		return mpOther, 0
-	case c <= 0xc6: // bin
-		return mpOther, r.uint(1 << (c - 0xc4))
+	case c <= 0xc6:
+		return mpBytes, r.uint(1 << (c - 0xc4))
 	case c <= 0xc9: // ext
 		return mpOther, r.timestamp(r.uint(1 << (c - 0xc7)))
 	case c <= 0xcb: // float
@@ -95,27 +96,38 @@ func (r *reader) msgpackMap(field string, value func(key string) string) map[str
 
 const maxMsgpackDepth = 100
 
-// scanMsgpack checks that b is exactly one well-formed value, without decoding it. A decoder can then trust the
-// lengths in b.
-func scanMsgpack(b []byte) error {
+// scanMsgpack checks that b is exactly one well-formed value that suits the given shape, without decoding it. A decoder
+// can then trust the lengths in b.
+func scanMsgpack(b []byte, into *shape) error {
 	r := reader{b: b, what: "msgpack"}
-	r.skipMsgpack(1, 0)
+	if r.has(1, "values", 1) {
+		r.skipMsgpack(into, 0)
+	}
 	_, err := parsed(&r, 0)
 	return err
 }
 
-func (r *reader) skipMsgpack(values uint64, depth int) {
-	for ; r.has(values, "values", 1); values-- {
-		if depth > maxMsgpackDepth {
-			r.check("", fmt.Errorf("nested more than %d deep", maxMsgpackDepth))
-		}
-		switch kind, n := r.msgpackHead(); kind {
-		case mpArray:
-			r.skipMsgpack(n, depth+1)
-		case mpMap:
-			r.skipMsgpack(2*n, depth+1)
-		case mpString, mpOther:
-			r.bytes(n)
+// skipMsgpack skips one value, and returns its content if it is a string. The input must not be empty.
+func (r *reader) skipMsgpack(into *shape, depth int) (text []byte) {
+	if into = into.target(); into != nil {
+		if err := into.checkInput(r.b); err != nil {
+			r.b, r.err = nil, err
 		}
 	}
+	if depth > maxMsgpackDepth {
+		r.check("", fmt.Errorf("nested more than %d deep", maxMsgpackDepth))
+	}
+	kind, n := r.msgpackHead()
+	switch kind {
+	case mpString, mpBytes, mpOther:
+		return r.bytes(n)
+	case mpMap:
+		n *= 2
+		fallthrough
+	case mpArray:
+		for i := uint64(0); r.has(n-i, "values", 1); i++ {
+			text = r.skipMsgpack(into.child(kind, i, text), depth+1)
+		}
+	}
+	return nil
 }
