@@ -52,6 +52,14 @@ func newSealer(conn *tlsConn, raw syscall.RawConn) *sealer {
 
 func (s *sealer) isIdle() bool { return len(s.conn.under.held.unwritten()) == 0 }
 
+// unwritten returns the plaintext size of the records that are not completely written.
+func (s *sealer) unwritten() (size int) {
+	for _, r := range s.records {
+		size += r.size
+	}
+	return size
+}
+
 // seal encrypts v into records, and does not retain v. The records must be flushed before seal is called again.
 func (s *sealer) seal(v [][]byte) error {
 	h := &s.conn.under.held

@@ -171,9 +171,10 @@ func (w *Writer) Unsent() (messages [][]byte) {
 	for _, s := range w.segments {
 		all = append(all, s.buf...)
 	}
+	sent := w.partial + int(max(w.uncertain, w.written)-w.written)
 	for at := 0; at < len(all); {
 		from := at + wire.LengthSize
-		if at = from + int(binary.BigEndian.Uint64(all[at:])); at > w.partial {
+		if at = from + int(binary.BigEndian.Uint64(all[at:])); at > sent {
 			messages = append(messages, all[from:at:at])
 		} else { // advanceLocked counts only complete segments, so count this message here
 			w.stats.MessagesOut.Add(1)

@@ -99,13 +99,13 @@ func (w *Writer) Drain(ctx context.Context) error {
 	return await.Cause(ctx)
 }
 
-// IsWritten reports whether the stream is written up to the offset at. The Writer must be closed, and Wait must have
-// returned.
+// IsWritten reports whether the stream may be written up to the offset at. The Writer must be closed, and Wait must
+// have returned.
 func (w *Writer) IsWritten(at uint64) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.awaitCallLocked()
-	return w.written >= at
+	return max(w.written, w.uncertain) >= at
 }
 
 // Suspend makes a new Writer queue messages without writing them, until Resume.

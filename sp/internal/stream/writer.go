@@ -73,6 +73,8 @@ type Writer struct {
 	partial      int       // bytes of segments that have been written
 	accepted     uint64    // offset of the end of the queued data
 	written      uint64    // offset up to which the kernel has accepted the data
+	uncertain    uint64    // offset up to which a failed write may have sent the data
+	undercounts  bool      // a failed write may have sent more than it reports, as on Windows
 	frames       int       // number of messages in segments, including written ones that are not yet removed
 	busy         bool
 	inCall       bool // a system call is using the memory of segments
@@ -107,6 +109,7 @@ func NewWriter(conn net.Conn, raw syscall.RawConn, limit int, stall time.Duratio
 	if c, ok := conn.(*tlsConn); ok {
 		w.sealer = newSealer(c, raw)
 	}
+	w.undercounts = runtime.GOOS == "windows"
 	w.returned.L = &w.mu
 	w.sink = func(fd uintptr) bool { w.write(fd); return true }
 	w.drainer = w.writeAll

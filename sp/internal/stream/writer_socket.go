@@ -163,6 +163,9 @@ func (w *Writer) writeSealed(all bool) error {
 		w.inCall = false
 		w.returned.Broadcast()
 		w.advanceLocked(n)
+		if err != nil {
+			w.noteFailedWriteLocked(w.sealer.unwritten())
+		}
 		if wait && err == nil && w.stalling { // clear the deadline, which would otherwise fail a later non-blocking write
 			_ = w.conn.SetWriteDeadline(time.Time{})
 		}
@@ -194,10 +197,20 @@ func (w *Writer) writePlain() error {
 		n, err := w.conn.Write(b)
 		w.mu.Lock()
 		w.advanceLocked(n)
+		if err != nil {
+			w.noteFailedWriteLocked(len(b) - n)
+		}
 		w.mu.Unlock()
 		w.OnWritten(n)
 		if err != nil {
 			return err
 		}
+	}
+}
+
+// noteFailedWriteLocked records that a failed write has reported size bytes as not written. The caller holds mu.
+func (w *Writer) noteFailedWriteLocked(size int) {
+	if w.undercounts {
+		w.uncertain = w.written + uint64(size)
 	}
 }
