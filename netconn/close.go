@@ -1,6 +1,10 @@
 package netconn
 
-import "net"
+import (
+	"net"
+
+	"github.com/parley-mesh/parley/internal/net/tcp"
+)
 
 // Close closes the connection and unblocks pending calls. It returns immediately. Data that was already
 // written is delivered in the background, even if the peer is slow or is still sending; see [Config.Linger].
@@ -21,6 +25,9 @@ func (c *Conn) closeFor(reason error) bool {
 		c.endLocked(&closeReason{err: reason})
 	}
 	c.mu.Unlock()
+	if first && reason == net.ErrClosed {
+		c.allowEOF() // now, because the process may exit before linger runs
+	}
 	switch {
 	case !first:
 	case !intact:
@@ -29,6 +36,20 @@ func (c *Conn) closeFor(reason error) bool {
 		c.abort(reason)
 	}
 	return first
+}
+
+// withholdEOF makes the peer read an error however the socket is closed, until allowEOF is called. TLS does not need
+// this, because it marks a graceful close.
+func (c *Conn) withholdEOF() {
+	if c.tls == nil {
+		tcp.ResetOnClose(c.socket, true)
+	}
+}
+
+func (c *Conn) allowEOF() {
+	if c.tls == nil {
+		tcp.ResetOnClose(c.socket, false)
+	}
 }
 
 // endLocked interrupts pending calls and makes future ones fail with e. c.mu is held.
@@ -75,9 +96,7 @@ func (c *Conn) abort(err error) {
 
 // reset is like abort, but also discards unsent bytes, so that the peer sees an error even without TLS.
 func (c *Conn) reset(err error) {
-	if socket, ok := c.socket.(*net.TCPConn); ok {
-		_ = socket.SetLinger(0)
-	}
+	tcp.ResetOnClose(c.socket, true)
 	c.abort(err)
 }
 

@@ -30,11 +30,10 @@ type connFriend = friend.Field[connAPI]
 // Answer completes the peer's dial, or refuses it. The caller closes the connection in either case.
 func (a connAPI) Answer(refusal error) error { return a.c.answerLate(refusal) }
 
-// Break closes the connection so that the peer reads an error. With TLS, the peer first receives the bytes already
-// written.
+// Break closes the connection so that the peer reads an error, after the bytes that were already written.
 func (a connAPI) Break() { a.c.breakOff() }
 
-// Reset is like Break, but always discards unsent bytes.
+// Reset is like Break, but discards unsent bytes.
 func (a connAPI) Reset() { a.c.reset(net.ErrClosed) }
 
 func (a connAPI) Socket() *nonblock.Conn {

@@ -64,8 +64,10 @@ func (c *Conn) linger(graceful bool) {
 
 func (c *Conn) writeLastBytes(graceful bool) {
 	size := finSize
-	if c.tls != nil && (graceful || c.wroteEnd.Load()) {
+	if isFinished := graceful || c.wroteEnd.Load(); c.tls != nil && isFinished {
 		size += closeNotifySize
+	} else if c.tls == nil && !isFinished {
+		size = 0
 	}
 	c.mu.Lock()
 	c.delivery.endSize = size
@@ -145,8 +147,7 @@ func (c *Conn) awaitEndedPeer(written <-chan struct{}, interval time.Duration) (
 	case <-timeout:
 		return false
 	}
-	// After the peer's FIN, reads do not report a reset. Repeating CloseWrite sends nothing, but does report one.
-	if !c.hasUndelivered() || underlay.CloseWrite(c.socket) != nil {
+	if !c.hasUndelivered() || c.isReset() {
 		return true
 	}
 	select {
@@ -155,6 +156,15 @@ func (c *Conn) awaitEndedPeer(written <-chan struct{}, interval time.Duration) (
 	case <-c.network.ctx.Done():
 		return true
 	}
+}
+
+// isReset detects a reset after the peer's FIN, which reads do not report. Neither call sends anything.
+func (c *Conn) isReset() bool {
+	if c.wroteEnd.Load() {
+		return underlay.CloseWrite(c.socket) != nil
+	}
+	_, err := c.socket.Write(nil)
+	return err != nil
 }
 
 func (c *Conn) proofTime() time.Duration {

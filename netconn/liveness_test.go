@@ -3,6 +3,7 @@ package netconn_test
 import (
 	"bytes"
 	"io"
+	"runtime"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -20,11 +21,26 @@ func TestConnectionClosesWhenPeerIsKilled(t *testing.T) {
 	eachPath(t, func(t *testing.T, c *parleytest.Cluster, a, b *parley.Node) {
 		near, _ := connect(t, a, b)
 		c.Kill("b")
-		want := netconn.ErrLost
-		if a.Cluster.Identity() == nil {
-			want = io.EOF
-		}
-		within(t, 10*time.Millisecond, func() { wantError(t, readError(near), want) })
+		within(t, 10*time.Millisecond, func() { wantError(t, readError(near), netconn.ErrLost) })
+	})
+}
+
+// The kernel reports a reset to only one call, and returns EOF to later reads.
+func TestReadNeverTakesAResetForEOF(t *testing.T) {
+	if runtime.GOOS != "linux" {
+		t.Skip("only Linux reports the state of a socket")
+	}
+	onLoopback(t, func(t *testing.T, a, b *parley.Node) {
+		near, _ := connect(t, a, b)
+		written := make(chan error)
+		go func() {
+			_, err := near.Write(make([]byte, 32<<20))
+			written <- err
+		}()
+		must(t, b.Net.Close())
+		wantError(t, <-written, netconn.ErrLost)
+		wantError(t, readError(near), netconn.ErrLost)
+		wantError(t, readError(near), netconn.ErrLost)
 	})
 }
 

@@ -169,6 +169,17 @@ func TestConnectionIsLostWhenItsRelayOrHomeStops(t *testing.T) {
 	}
 }
 
+func TestUnsecuredConnectionIsLostWhenItsRelayIsKilled(t *testing.T) {
+	simulatePlain(t, func(t *testing.T, c *parleytest.Cluster) {
+		a, b, _ := start(c, "a"), start(c, "b"), start(c, "m")
+		c.CutLink("a", "b")
+		near, far := connect(t, a, b)
+		c.Kill("m")
+		wantError(t, readError(near), netconn.ErrLost)
+		wantError(t, readError(far), netconn.ErrLost)
+	})
+}
+
 func TestDialToClosedNetworkReportsCauseOnEachPath(t *testing.T) {
 	eachPath(t, func(t *testing.T, _ *parleytest.Cluster, a, b *parley.Node) {
 		must(t, b.Net.Close())

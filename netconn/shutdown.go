@@ -25,8 +25,8 @@ func (n *Network) StopListening() {
 // written. It does not wait for the application at either end, because it cannot distinguish an idle
 // connection from one with a request in progress. Stop servers first, for example with http.Server.Shutdown.
 //
-// In a secured cluster, the peer of a connection that was still open reads all data and then gets [ErrLost]
-// instead of io.EOF.
+// The peer of a connection that was still open gets [ErrLost] instead of io.EOF. It first reads all data, except that
+// an unsecured connection can lose its last bytes if it is relayed, or on systems other than Linux.
 //
 // Dials in progress fail with [ErrClosed]. Shutdown returns an error with the number of connections whose data was not
 // delivered. That happens if ctx is done first, the peer becomes unreachable, or the peer reads nothing for

@@ -56,9 +56,7 @@ func TestShutdownDeliversWrittenBytes(t *testing.T) {
 		if !bytes.Equal(got, data[:inOpen]) {
 			t.Errorf("read %d of %d bytes, then %v", len(got), inOpen, err)
 		}
-		if a.Cluster.Identity() != nil {
-			wantError(t, err, netconn.ErrLost) // not io.EOF, because the application never closed this connection
-		}
+		wantError(t, err, netconn.ErrLost) // not io.EOF, because the application never closed this connection
 		must(t, <-result)
 	})
 }

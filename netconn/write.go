@@ -61,9 +61,13 @@ func (c *Conn) CloseWrite() error {
 	return nil
 }
 
-// writeEnd flushes the held data and shuts down the sending side. With TLS, the peer reads io.EOF only if graceful is
-// set. The caller must have acquired c.writing.
+// writeEnd flushes the held data and shuts down the sending side. The peer reads io.EOF only if graceful is set.
+// The caller must have acquired c.writing.
 func (c *Conn) writeEnd(graceful bool) error {
+	if c.tls == nil && !graceful {
+		return nil // closing the socket resets it
+	}
+	c.allowEOF()
 	c.wroteEnd.Store(true)
 	if c.tls != nil && graceful {
 		if err := c.tls.CloseWrite(); err != nil { // a second call sends nothing

@@ -132,6 +132,7 @@ func TestOptionalInterfacesAreResolvedInDeps(t *testing.T) {
 			"wiring.GroupTopicChecker":    perHandler,
 			"wiring.GroupLoader":          perHandler,
 			"wiring.Taker":                perHandler,
+			"tcp.Lingerer":                perConnection,
 			"underlay.ClosedConn":         perConnection,
 			"underlay.HalfCloser":         perConnection,
 			"underlay.ProgressConn":       perConnection,

@@ -24,7 +24,7 @@ func TestPairDetectsLossOfAHalfClosedEnd(t *testing.T) {
 
 	caller.(*net.TCPConn).SetLinger(0)
 	caller.Close()
-	testwait.For(t, "the reset has arrived", func() bool { return isClosed(in) })
+	testwait.For(t, "the reset has arrived", func() bool { return IsClosed(in) })
 	if p.isGone(0) {
 		t.Fatal("it is gone before its bytes are copied")
 	}
@@ -46,4 +46,25 @@ func TestPairDetectsLossOfAHalfClosedEnd(t *testing.T) {
 		t.Fatal(err)
 	}
 	testwait.For(t, "the caller counts as gone", func() bool { return p.isGone(0) })
+}
+
+func TestPairPassesOnOnlyARealEOF(t *testing.T) {
+	for _, isReset := range []bool{false, true} {
+		caller, in := connect(t)
+		out, program := connect(t)
+		p := WatchPair(in, out, func() {})
+		defer p.Stop()
+		io.WriteString(caller, "last words")
+		ResetOnClose(caller, isReset)
+		caller.Close()
+		if isReset {
+			testwait.For(t, "the reset has arrived", func() bool { return IsClosed(in) })
+			in.Write([]byte{0}) // receives the error, so that reads return EOF
+		}
+		p.ResetUnlessEnded(t.Context(), io.Copy)(out, in)
+		out.Close()
+		if got, err := io.ReadAll(program); string(got) != "last words" || (err != nil) != isReset {
+			t.Errorf("reset %v: read %q, then %v", isReset, got, err)
+		}
+	}
 }

@@ -100,7 +100,8 @@ func kernelRetransmissions(conn net.Conn) int {
 	return int(max(info.retransmits, info.probes))
 }
 
-func isClosed(conn net.Conn) bool {
+// IsClosed reports whether the connection was reset, has timed out, or was closed by both sides.
+func IsClosed(conn net.Conn) bool {
 	const tcpClose = 7
 	info, _ := kernelInfo(conn)
 	return info.state == tcpClose

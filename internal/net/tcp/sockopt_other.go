@@ -20,6 +20,6 @@ func kernelRetransmissions(net.Conn) int { return 0 }
 
 func unanswered(net.Conn) time.Duration { return 0 }
 
-func isClosed(net.Conn) bool { return false }
+func IsClosed(net.Conn) bool { return false }
 
 func sinceData(net.Conn) time.Duration { return 0 }

@@ -52,7 +52,7 @@ func poll(interval time.Duration, holds func() bool, then func()) (stop func()) 
 // Undelivered returns the number of written bytes that are still waiting to reach the peer's host. It returns 0 if that
 // is unknown or the connection is dead.
 func Undelivered(conn net.Conn) int {
-	if isClosed(conn) { // the kernel still counts the bytes of a dead connection
+	if IsClosed(conn) { // the kernel still counts the bytes of a dead connection
 		return 0
 	}
 	progress, _ := Progress(conn)

@@ -53,6 +53,7 @@ type stream struct {
 	eof      bool        // the peer's FIN follows buf
 	finished bool        // set by CloseWrite or Close
 	lost     bool        // set by LoseStreams
+	resets   bool        // set by SetLinger
 	closed   bool
 	err      error
 	reading  deadline
@@ -111,6 +112,9 @@ func (s *stream) Read(b []byte) (int, error) {
 func (s *stream) Write(b []byte) (written int, err error) {
 	s.n.mu.Lock()
 	defer s.n.mu.Unlock()
+	if len(b) == 0 && s.err != nil {
+		return 0, s.opError("write", s.err)
+	}
 	for len(b) > 0 {
 		switch {
 		case s.closed:
@@ -290,6 +294,14 @@ func (s *stream) Close() error {
 	return nil
 }
 
+// SetLinger with 0 makes Close, or the death of the process, reset the stream.
+func (s *stream) SetLinger(seconds int) error {
+	s.n.mu.Lock()
+	defer s.n.mu.Unlock()
+	s.resets = seconds == 0
+	return nil
+}
+
 func (s *stream) IsClosed() bool {
 	s.n.mu.Lock()
 	defer s.n.mu.Unlock()
@@ -305,7 +317,7 @@ func (s *stream) shutLocked() {
 	if s.p.host.off { // a host without power sends nothing
 		s.failLocked(errReset)
 	}
-	if len(s.buf) > 0 {
+	if len(s.buf) > 0 || s.resets {
 		s.abortLocked()
 		return
 	}

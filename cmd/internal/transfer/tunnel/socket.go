@@ -6,7 +6,6 @@ import (
 	"net"
 	"time"
 
-	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/net/nonblock"
 	"github.com/parley-mesh/parley/internal/net/tcp"
 	"github.com/parley-mesh/parley/internal/net/underlay"
@@ -29,7 +28,7 @@ func newSocketEnd(conn net.Conn) *socketEnd {
 	if quick := nonblock.Wrap(conn); quick != nil {
 		s.ReadWriter = quick
 	}
-	s.setLinger(0)
+	tcp.ResetOnClose(conn, true)
 	return s
 }
 
@@ -42,14 +41,8 @@ func (s *socketEnd) wire() net.Conn { return s.conn }
 
 func (s *socketEnd) lost(err error) error { return err }
 
-func (s *socketEnd) setLinger(seconds int) {
-	if conn, ok := s.conn.(*net.TCPConn); ok {
-		_ = conn.SetLinger(seconds) // the next read or write detects a broken socket
-	}
-}
-
 func (s *socketEnd) closeWrite() error {
-	s.setLinger(-1)
+	tcp.ResetOnClose(s.conn, false)
 	_ = underlay.CloseWrite(s.conn) // fails if the program has already closed
 	return nil
 }
@@ -58,23 +51,9 @@ func (s *socketEnd) interrupt() { _ = s.conn.SetDeadline(past) }
 
 func (s *socketEnd) finish(ctx context.Context, failure error) {
 	if failure == nil {
-		s.setLinger(-1)
+		tcp.ResetOnClose(s.conn, false)
 	} else {
-		s.awaitDelivery(ctx)
+		tcp.AwaitDelivery(ctx, s.conn, stallTime)
 	}
 	_ = s.conn.Close()
-}
-
-// awaitDelivery waits until the written bytes are acknowledged, because a reset would discard them.
-func (s *socketEnd) awaitDelivery(ctx context.Context) {
-	pause := await.Backoff{Min: time.Millisecond, Max: 250 * time.Millisecond}
-	pending, moved := 0, time.Now()
-	for time.Since(moved) < stallTime {
-		if now := tcp.Undelivered(s.conn); now != pending {
-			pending, moved = now, time.Now()
-		}
-		if pending == 0 || !pause.Sleep(ctx) {
-			return
-		}
-	}
 }
