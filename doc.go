@@ -56,7 +56,7 @@
 // A failed Ask or Send returns an [*Error] with an [Outcome]:
 //
 //   - [NotDelivered]: the handler did not run, so it is safe to retry.
-//   - [Unknown]: the handler may have run. An idempotency [Key] makes a retry safe unless the receiver has restarted.
+//   - [Unknown]: the handler may have run. An idempotency [Key] makes a retry safe.
 //   - [HandlerFailed]: the handler returned an error, or could not decode the message.
 //
 // [Config.Intercept] wraps all outgoing calls, for tracing and metrics.

@@ -144,7 +144,10 @@ func byRequest(_ testing.TB, ctx context.Context, m *unicast.Messenger, to, body
 
 // optionsOf converts the options of Start to the equivalent options of Request.
 func optionsOf(o wiring.CallOptions) []unicast.CallOption {
-	options := []unicast.CallOption{unicast.Key(o.Key)}
+	var options []unicast.CallOption
+	if o.Key != "" {
+		options = append(options, unicast.Key(o.Key))
+	}
 	if o.TTL > 0 {
 		options = append(options, unicast.TTL(o.TTL))
 	}

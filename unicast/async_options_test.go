@@ -113,7 +113,7 @@ func TestReplyUnderAKeyIsCopied(t *testing.T) {
 			return true
 		}}, unicast.Config{})
 		m := w.listen(t, "node1", nil, unicast.Config{})
-		for _, key := range []string{"", "k", "k"} {
+		for _, key := range []string{"opens the connection", "k", "k"} {
 			if reply, err := m.Request(t.Context(), "node2", "t", []byte("ok"), unicast.Key(key)); string(reply) != "ok" {
 				t.Errorf("got %q, %v; want ok", reply, err)
 			}

@@ -135,7 +135,7 @@ func (p *pendingMessage) admit(conn *inboundConn, env *codec.Envelope, in *sp.In
 		return true
 	}
 	if ok {
-		// The sequence number or the idempotency key is a duplicate, which the slow path must answer.
+		// The message is a duplicate, or its key exceeds Config.MaxKeys. The slow path must answer it.
 		p.release(0)
 	}
 	m.handlers.Leave()
@@ -274,7 +274,7 @@ func (p *pendingMessage) answer(a once.Answer, b *flush.Batch) {
 		r.Room = uint16(1 + p.job.slots.Capacity(p.job.roundTrip))
 	}
 	if p.keyed != nil {
-		m.keys.Finish(p.keyed, once.Answer{Status: a.Status, Text: a.Text, Body: copied(a.Body)})
+		m.keys.Finish(p.keyed, a)
 	}
 	m.seen.Finish(&p.ctx.run, a, true)
 	m.handlers.Leave()

@@ -112,7 +112,7 @@ var (
 	ErrClosing       = errors.New("the node is shutting down")                // the peer is shutting down
 	ErrNotUnderstood = errors.New("the node could not read the message")      // the peer uses a different format or a smaller size limit
 	ErrPushesLost    = errors.New("pushes lost")                              // returned by Shutdown if pushes were lost with their connection or node
-	ErrForgotten     = errors.New("the node no longer remembers the outcome") // a retry arrived after the peer had evicted its record of the message
+	ErrForgotten     = errors.New("the node no longer remembers the outcome") // the receiver of a retry has no record of the message; see also Key
 	ErrExpired       = errors.New("its time to live has expired")             // the message expired; see TTL
 	ErrForbidden     = errors.New(wiretext.Forbidden)                         // the peer's policy does not allow the message
 
@@ -126,7 +126,7 @@ var (
 
 	// ErrNoResult means that the handler does not know whether the message was processed, for example because
 	// it passed the message to a process that then died. A [Handler] may return an error that wraps it. The
-	// Outcome is [Unknown].
+	// Outcome is [Unknown]. The retry of a call with a [Key] also gets this error if its large reply was evicted.
 	ErrNoResult = errors.New("no result")
 
 	// ErrInTransit means that a call timed out while its large body was still being transferred, because the

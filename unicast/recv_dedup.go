@@ -110,29 +110,33 @@ func (m *Messenger) perform(e *execution, env *codec.Envelope, in *sp.Inbound) (
 // duplicates get its result. A different message with the same key is rejected.
 func (m *Messenger) handleKeyed(e *execution, env *codec.Envelope, in *sp.Inbound) (s codec.Status, text string, body []byte) {
 	content := once.ContentOf(env)
-	first, isFirst := m.keys.Begin(env.From, env.Extras.Key, content)
+	record, isFirst := m.keys.Begin(env.From, env.Extras.Key, content)
+	if record == nil {
+		return m.countResult(env, codec.StatusBusy), m.tooManyKeys("received").Error(), nil
+	}
 	if isFirst {
 		s, text = codec.StatusHandlerPanic, goexitText
-		defer func() {
-			a := once.Answer{Status: s, Text: text, Body: body}
-			if e.lent {
-				a.Body = copied(body)
-			}
-			m.keys.Finish(first, a)
-		}()
+		defer func() { m.keys.Finish(record, once.Answer{Status: s, Text: text, Body: body}) }()
 		return m.handleOrAccept(e, env, in)
 	}
+	first, running := m.keys.Read(record)
 	if first.Content != content {
 		m.counters.of(env).keyReused.Add(1)
-		return codec.StatusMalformed, keyReusedText(first, content), nil
+		return codec.StatusMalformed, keyReusedText(first, running != nil, content), nil
 	}
 	m.counters.of(env).duplicates.Add(1)
-	select {
-	case <-first.Done:
-		return first.Answer.Status, first.Answer.Text, first.Answer.Body
-	case <-e.Done():
-		return noReply, "", nil // do not reply, because the original's outcome is still open
+	if running != nil {
+		select {
+		case <-running:
+			first, _ = m.keys.Read(record)
+		case <-e.Done():
+			return noReply, "", nil // do not reply, because the original's outcome is still open
+		}
 	}
+	if first.IsEvicted {
+		return codec.StatusForgotten, "this repeats a message " + describeOutcome(first) + ", and the reply was too large to keep", nil
+	}
+	return first.Answer.Status, first.Answer.Text, first.Answer.Body
 }
 
 const goexitText = "it exited its goroutine"
@@ -209,21 +213,20 @@ func isKeyReused(reply *codec.Reply) bool {
 	return reply.Status == codec.StatusMalformed && strings.HasPrefix(reply.Text, keyReusedPrefix)
 }
 
-func keyReusedText(first *once.Keyed, second once.Content) string {
+func keyReusedText(first once.Original, isRunning bool, second once.Content) string {
 	c := first.Content
 	what := fmt.Sprintf("a %v on topic %q", c.Kind, c.Topic)
 	if c.Kind == second.Kind && c.Accepted == second.Accepted && c.Topic == second.Topic {
 		what += " with a different body"
 	}
-	return fmt.Sprintf("%s%s (%d bytes), %s", keyReusedPrefix, what, c.Size, describeOutcome(first))
+	outcome := "which is still being handled"
+	if !isRunning {
+		outcome = describeOutcome(first)
+	}
+	return fmt.Sprintf("%s%s (%d bytes), %s", keyReusedPrefix, what, c.Size, outcome)
 }
 
-func describeOutcome(first *once.Keyed) string {
-	select {
-	case <-first.Done:
-	default:
-		return "which is still being handled"
-	}
+func describeOutcome(first once.Original) string {
 	switch first.Answer.Status {
 	case codec.StatusOK:
 		if first.Content.Accepted {

@@ -43,6 +43,10 @@ func (o *loopback) exchange(c *callState, m *Messenger, env codec.Envelope) ([]b
 		slot.Release()
 		return nil, notDelivered("", ErrExpired)
 	}
+	if failure := c.options.checkKeyedReceiver(m.name, m.instance); failure != nil {
+		slot.Release()
+		return nil, failure
+	}
 	env.Timeout = c.timeout(time.Now())
 	env.Body = copied(env.Body)
 	replies := make(chan codec.Reply, 1)

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/unicast/internal/once"
 	"github.com/parley-mesh/parley/unicast/internal/peer"
 )
 
@@ -22,7 +23,9 @@ type callOptions struct {
 	via         *string   // set by ReportVia; may be nil
 	expires     time.Time // when ttl expires
 	extras      codec.Extras
-	node        *string // set by ReportNode; may be nil
+	hasKey      bool
+	keyed       *once.KeyedCall // see beginKeyed; may be nil
+	node        *string         // set by ReportNode; may be nil
 	owner       string
 	owned       bool
 	claim       *feedClaim
@@ -61,22 +64,24 @@ func (f callFlag) setIn(o *callOptions) {
 	}
 }
 
-// Key sets an idempotency key, which makes it safe to retry a call whose outcome is Unknown. A key is up to 64
-// bytes of UTF-8 without control characters.
+// Key sets an idempotency key, which makes it safe to retry a call whose outcome is Unknown. A key is 1 to 64
+// bytes of UTF-8 without control characters. A call with any other key fails with a *codec.NameError.
 //
-// Keys are scoped to the sender's node name, and the receiver forgets them when it restarts. The receiver
-// handles the first message
-// with a given key, and responds to duplicates with the same result. That includes a failure or timeout,
-// because the handler may already have had side effects. A rejected message does not consume its key.
+// Keys are scoped to the sender's node name. The receiver handles the first message with a given key, and responds to
+// duplicates with the same result. That includes a failure or timeout, because the handler may already have had side
+// effects. A rejected message does not consume its key.
 //
 // A message is a duplicate if its kind, topic, body and use of [Accepted] match the first; headers may differ.
 // Any other message with the same key is rejected with [ErrKeyReused], which reports the outcome of the first.
-// A receiver that runs a version without ErrKeyReused treats every message with the same key as a duplicate.
 //
-// The receiver remembers the keys of running handlers, plus 32 MiB of results (thousands of keys). Beyond
-// that, it evicts the oldest keys of the senders that have the most.
+// Both nodes remember a key for at least ten minutes; see Config.MaxKeys. Replies over 256 bytes share 64 MiB, beyond
+// which the largest are evicted. A retry then fails with [ErrNoResult], whose text reports the outcome.
+//
+// If the receiver has restarted, or the [Owner] of a message to a group has changed, a retry is not sent. It fails with
+// [ErrForgotten] and the Outcome Unknown, unless either call is [Idempotent]. The sender makes this check, so it does not
+// cover calls from before the sender's own restart, or a receiver that replaces its Messenger without restarting.
 func Key(k string) CallOption {
-	return option(func(o *callOptions) { o.extras.Key = k })
+	return option(func(o *callOptions) { o.extras.Key, o.hasKey = k, true })
 }
 
 // TTL sets a time to live: the message expires if its handler has not started within d of the call.
@@ -99,6 +104,9 @@ func (o *callOptions) begin(kind codec.Kind, node string) error {
 	o.reportNode(node)
 	if o.extras.Accept && kind != codec.KindSend {
 		return errAcceptedRequest
+	}
+	if o.hasKey && o.extras.Key == "" {
+		return &codec.NameError{What: "key", Reason: "is empty", Allowed: "1 to 64 bytes of UTF-8 without control characters"}
 	}
 	if err := codec.ValidKey(o.extras.Key); err != nil {
 		return err

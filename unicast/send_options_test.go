@@ -88,7 +88,7 @@ func TestMessagesWithSameKeyAreHandledOnce(t *testing.T) {
 	if err := testwait.Receive(t, "answer", result); err != nil {
 		t.Error(err)
 	}
-	for _, key := range []string{strings.Repeat("k", 65), "a\n"} {
+	for _, key := range []string{"", strings.Repeat("k", 65), "a\n"} {
 		err := m.Send(within(t), "node2", "", nil, unicast.Key(key))
 		wantFailure(t, err, unicast.NotDelivered)
 		if _, ok := errors.AsType[*codec.NameError](err); !ok {

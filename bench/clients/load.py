@@ -25,12 +25,11 @@ Send = Callable[..., Awaitable[Any]]
 
 
 def with_option(send: Send, option: str) -> Send:
-    """Return a send that gives each message an option. No two messages have the same header or key."""
+    """Return a send that gives each message an option. No two messages have the same header."""
     ids = itertools.count(os.getpid() << 32)
     senders: dict[str, Send] = {
         "": send,
         "header": lambda body: send(body, headers={"traceparent": f"00-4bf92f3577b34da6a3ce929d0e0e4736-{next(ids):016x}-01"}),
-        "key": lambda body: send(body, key=str(next(ids))),
         "wait": partial(send, wait=True),
         "ttl": partial(send, ttl=60),
         "idempotent": partial(send, idempotent=True),

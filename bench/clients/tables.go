@@ -154,7 +154,6 @@ func optionsTable() table {
 		{name: "wait", title: "request with `wait`", test: requests.with("wait"), base: request},
 		{name: "ttl", title: "request with `ttl`", test: requests.with("ttl"), base: request},
 		{name: "idempotent", title: "request with `idempotent`", test: requests.with("idempotent"), base: request},
-		{name: "key", title: "request with a key", test: requests.with("key"), base: request},
 		publish,
 		{name: "publish-header", title: "publish with `traceparent`", test: publishes.with("header"), base: publish},
 		{name: "push-copy", title: "push to a listener with `answer=False`", test: copiedPushes, base: publish},

@@ -103,7 +103,7 @@ var deliveryClaims = map[string][4]string{
 	},
 	"the caller sends twice": {
 		noPromise,
-		"unicast.TestMessagesWithSameKeyAreHandledOnce cmd/parley.TestIdempotencyKeyAndTTLOfDirectCalls",
+		"unicast.TestMessagesWithSameKeyAreHandledOnce unicast.TestKeyedRetryIsNotSentToARestartedReceiver cmd/parley.TestIdempotencyKeyAndTTLOfDirectCalls",
 		noPromise,
 		"outbox.TestKeys",
 	},
@@ -172,7 +172,7 @@ var securityClaims = map[string][]string{
 	"Groups": {"test/scenarios.TestGroupPolicy"},
 	"Fair shares": {
 		"cluster.TestNewInstancesAreRateLimitedPerName", "cluster.TestChecksOfOneNameAreLimited",
-		"cluster.TestInstancesShareLimits", "cluster.TestMemberLogIsRateLimitedPerName", "unicast/internal/once.TestSenderEvictsOnlyItsOwnKeys",
+		"cluster.TestInstancesShareLimits", "cluster.TestMemberLogIsRateLimitedPerName", "unicast/internal/once.TestFullKeysLeaveCapacityForSmallSenders",
 		"unicast/internal/once.TestRestartingSenderEvictsOnlyItsOwnInstances", "broadcast.TestOneSenderCannotFillTheQueue", "outbox/internal/inbox.TestOneSenderCannotEvictOthersStreams",
 		"outbox.TestForbiddenSender",
 	},

@@ -9,11 +9,13 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 	"github.com/parley-mesh/parley/internal/text/display"
+	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/unicast"
 )
 
 func (c failedCall) explainRejection() *api.Fault {
 	var remote *unicast.RemoteError
+	var elsewhere wiring.KeyElsewhereError
 	op, to, err := c.op, c.to, c.err
 	switch {
 	case errors.Is(err, unicast.ErrKeyReused):
@@ -26,6 +28,9 @@ func (c failedCall) explainRejection() *api.Fault {
 		return c.because(api.CodeHandlerFailed, reason(remote), api.Advise("see %s for what it did before it failed", api.HandlerLog(display.Word(to.Node))))
 	case errors.Is(err, unicast.ErrExpired):
 		return c.because(api.CodeTimeout, "its time to live of "+display.Duration(to.TTL)+" expired", api.Advise("retry if the message is still needed, possibly with a longer %s", api.OptionTTL))
+	case errors.As(err, &elsewhere):
+		return c.because(api.CodeNoReply, elsewhere.Error(), api.Advise("check %s, and if the message was not handled, send it with a new %s",
+			api.HandlerLog(display.Word(elsewhere.Earlier)), api.OptionKey))
 	case errors.Is(err, unicast.ErrForgotten):
 		return c.because(api.CodeNoReply, "the message was resent after the connection broke, and "+display.Word(to.Node)+" no longer remembers its outcome", api.Advise("check that node's log"))
 	case errors.Is(err, unicast.ErrForbidden):

@@ -82,6 +82,8 @@ func testFaults(t *testing.T) {
 		{"refused when last tried", "send", wrap(unicast.NotDelivered, &wiring.InterruptedError{State: syscall.ECONNREFUSED, Cause: context.DeadlineExceeded, IsStale: true}),
 			api.CodeTimeout, api.NotDelivered, []string{"connection refused (timed out);"}},
 		{"endpoint withdrawn", "send", wrap(unicast.NotDelivered, wiring.WithdrawnError{Err: cluster.ErrNoService}), api.CodeNoService, api.NotDelivered, []string{"shutting down or restarting"}},
+		{"key at an earlier instance", "send", wrap(unicast.Unknown, errors.Join(wiring.KeyElsewhereError{Earlier: "n2", Now: "n2"}, unicast.ErrForgotten)),
+			api.CodeNoReply, api.Unknown, []string{"it has restarted", "a new --idempotency-key"}},
 		{"lost connection", "send", wrap(unicast.Unknown, errors.New("connection lost")), api.CodeNoReply, api.Unknown, []string{"connection lost"}},
 		{"bad name", "send", wrap(unicast.NotDelivered, codec.ValidName("no/name")), api.CodeUsage, api.NotDelivered, []string{"no/name"}},
 		{"reserved topic", "send", wrap(unicast.NotDelivered, unicast.ErrReservedTopic), api.CodeUsage, api.NotDelivered, []string{"--topic"}},

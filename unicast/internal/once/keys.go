@@ -1,32 +1,36 @@
 package once
 
 import (
-	"cmp"
-	"crypto/sha256"
-	"maps"
+	"math/bits"
 	"sync"
-	"time"
 
 	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/internal/protocol"
 )
 
-const (
-	keptKeyBytes = 32 << 20 // above this, the largest sender's oldest keys are evicted, so a repeat is handled again
-	keyBytes     = 4 << 10  // overhead counted for each key, in addition to its answer
-)
+// keptReplyBytes limits the replies that are stored under keys. The first smallAnswer bytes of each reply do not count,
+// so a small reply lasts as long as its key.
+const keptReplyBytes = 64 << 20
 
-// Keys deduplicates the messages that have an idempotency key. Keys are scoped to the sender's name.
+// Keys deduplicates the incoming messages that have an idempotency key. Keys are scoped to the sender's name.
 type Keys struct {
-	mu    sync.Mutex
-	known map[senderKey]*Keyed
-	bytes int // total size of the records in known
+	mu sync.Mutex
+	keyTable[Original]
 
-	running map[senderKey]*Keyed // never evicted; Config.InFlight limits their number per connection
-	byBound map[senderKey]*Keyed // the records in known and running, indexed by Keyed.bound
+	large      [32][]*Keyed // the records with a large reply, indexed by the bit length of its cost, oldest first
+	largeBytes int
 }
 
-type senderKey struct{ from, key string }
+// Keyed is the record of the first message with a given key.
+type Keyed = keyEntry[Original]
+
+// Original describes the first message with a given key, and its result.
+type Original struct {
+	Content   Content
+	Answer    Answer
+	IsEvicted bool          // only the Status of Answer remains
+	isDone    bool          // Answer is set
+	waiters   chan struct{} // closed when Answer is set; nil unless a duplicate waits for that
+}
 
 // Content holds the properties that must be equal in all messages with the same key. It excludes headers and
 // deadlines, because a retry has a different trace context and timeout.
@@ -35,29 +39,16 @@ type Content struct {
 	Accepted bool // the answer means "queued", not "handled"
 	Topic    string
 	Size     int // body size in bytes
-	hash     [sha256.Size]byte
+	hash     digest
 }
 
 func ContentOf(env *codec.Envelope) Content {
-	return Content{env.Kind, env.Extras.Accept, env.Topic, len(env.Body), sha256.Sum256(env.Body)}
-}
-
-// Keyed is the record of the first message with a given key, and of its result.
-type Keyed struct {
-	senderKey
-	// bound is the key as protocol.BindKey rewrites it for a caller that is restricted by scopes. A duplicate has this
-	// key if its caller was restricted after the first attempt.
-	bound   senderKey
-	Content Content
-
-	Done   chan struct{} // closed when Answer is set
-	Answer Answer
-	bytes  int       // guarded by Keys.mu
-	used   time.Time // when the record was last looked up or answered; guarded by Keys.mu
+	return Content{env.Kind, env.Extras.Accept, env.Topic, len(env.Body), digestOf(env.Body)}
 }
 
 // Begin returns the record of the first message with the given key, which may still be running. If the key is new,
-// Begin records c as its content and returns true, and the caller must call Finish.
+// Begin records c as its content and returns true, and the caller must call Finish. If the key is new and the limit is
+// reached, Begin returns nil.
 func (x *Keys) Begin(from, key string, c Content) (one *Keyed, mine bool) {
 	return x.BeginIf(from, key, c, func() bool { return true })
 }
@@ -65,59 +56,93 @@ func (x *Keys) Begin(from, key string, c Content) (one *Keyed, mine bool) {
 // BeginIf is like Begin, but records a new key only if admit returns true. It calls admit with x.mu held, so that no
 // duplicate can wait for a message that is not admitted.
 func (x *Keys) BeginIf(from, key string, c Content, admit func() bool) (one *Keyed, mine bool) {
-	k, bound := senderKey{from, key}, senderKey{from, protocol.BindKey(c.Kind.String(), c.Topic, key)}
+	ids := idsOf(from, c.Kind, c.Topic, key)
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	// Look up the bound key first, because a message on another topic may use the plain key.
-	if first := cmp.Or(x.running[bound], x.known[bound], x.running[k], x.known[k], x.byBound[k]); first != nil {
-		first.used = time.Now()
+	x.expire(x.forgetLocked)
+	if first := x.find(ids); first != nil {
 		return first, false
 	}
-	if !admit() {
+	if !x.accepts(from) || !admit() {
 		return nil, false
 	}
-	one = &Keyed{senderKey: k, bound: bound, Content: c, Done: make(chan struct{}), bytes: keyBytes}
-	if x.running == nil {
-		x.running, x.byBound = make(map[senderKey]*Keyed), make(map[senderKey]*Keyed)
-	}
-	x.running[k], x.byBound[bound] = one, one
+	one = x.add(ids, from)
+	one.value.Content = c
 	return one, true
 }
 
-// Finish records the answer to a message. If the message was rejected, its key is forgotten.
-func (x *Keys) Finish(one *Keyed, a Answer) {
+// Read returns the current state of a record. If its handler is still running, Read also returns a channel that is
+// closed when the handler has finished.
+func (x *Keys) Read(one *Keyed) (_ Original, running <-chan struct{}) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	one.Answer = a
-	close(one.Done)
-	delete(x.running, one.senderKey)
+	o := &one.value
+	if !o.isDone && o.waiters == nil {
+		o.waiters = make(chan struct{})
+	}
+	return *o, o.waiters
+}
+
+// Finish records a copy of the answer to a message. If the message was rejected, its key is forgotten.
+func (x *Keys) Finish(one *Keyed, a Answer) {
+	a.Body = append([]byte(nil), a.Body...)
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	o := &one.value
+	if o.waiters != nil {
+		close(o.waiters)
+	}
+	o.Answer, o.isDone, o.waiters = a, true, nil
 	switch a.Status {
 	case codec.StatusNoHandler, codec.StatusBusy, codec.StatusClosing:
 		// The message was rejected, so a retry may use its key.
-		delete(x.byBound, one.bound)
+		x.remove(one)
 	default:
-		one.bytes += len(a.Text) + cap(a.Body)
-		x.keepLocked(one)
+		x.retain(one)
+		x.keepReplyLocked(one)
 	}
 }
 
-// keepLocked stores the record of a finished message. Eviction requires a sort, so it is done in batches, down to seven
-// eighths of the limit.
-func (x *Keys) keepLocked(one *Keyed) {
-	if x.known == nil {
-		x.known = make(map[senderKey]*Keyed)
+// replyCost returns the bytes that an answer adds to largeBytes, and its index in large.
+func replyCost(a Answer) (cost, class int) {
+	cost = max(len(a.Text)+cap(a.Body)-smallAnswer, 0)
+	return cost, bits.Len(uint(cost))
+}
+
+// keepReplyLocked accounts for the reply of one. It evicts the largest replies first, so that they displace no smaller
+// ones.
+func (x *Keys) keepReplyLocked(one *Keyed) {
+	if cost, class := replyCost(one.value.Answer); cost > 0 {
+		x.large[class] = append(x.large[class], one)
+		x.largeBytes += cost
 	}
-	one.used = time.Now()
-	x.known[one.senderKey] = one
-	x.bytes += one.bytes
-	if x.bytes <= keptKeyBytes {
-		return
+	for class := len(x.large) - 1; x.largeBytes > keptReplyBytes; {
+		if len(x.large[class]) == 0 {
+			class--
+		} else {
+			x.evictOldestLocked(class)
+		}
 	}
-	for _, old := range excess(maps.Values(x.known), keptKeyBytes/8*7, func(one *Keyed) share {
-		return share{one.from, one.used, one.bytes}
-	}) {
-		delete(x.known, old.senderKey)
-		delete(x.byBound, old.bound)
-		x.bytes -= old.bytes
+}
+
+func (x *Keys) evictOldestLocked(class int) {
+	o := &popFront(&x.large[class]).value
+	cost, _ := replyCost(o.Answer)
+	x.largeBytes -= cost
+	o.Answer, o.IsEvicted = Answer{Status: o.Answer.Status}, true
+}
+
+func (x *Keys) forgetLocked(one *Keyed) {
+	if cost, class := replyCost(one.value.Answer); cost > 0 {
+		x.evictOldestLocked(class) // keys expire in order, so this reply is the oldest
 	}
+	x.remove(one)
+}
+
+// Len returns the number of keys.
+func (x *Keys) Len() int {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	x.expire(x.forgetLocked)
+	return x.count
 }
