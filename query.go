@@ -72,8 +72,8 @@ type Reply[T any] struct {
 // without a home, there is an additional error whose Reply.Node is the target.
 //
 // The nodes are determined when the loop starts, and are asked in the order of the list, or else of their names. Each
-// loop over the iterator sends the requests again. Leaving the loop, or canceling ctx, cancels the running requests
-// and the contexts of their Go handlers. A command that an agent has started runs to its end.
+// loop over the iterator sends the requests again. Leaving the loop, or canceling ctx, cancels the running requests,
+// but a handler that has started runs to its end or its own timeout.
 //
 // A deadline of ctx limits the whole query; prefer QueryOptions.Timeout, with which unresponsive nodes do not use up the
 // time of the others.
@@ -112,6 +112,9 @@ func AskAll[Res, Req any](ctx context.Context, n *Node, target, topic string, re
 func (n *Node) planQuery(ctx context.Context, target string, opts QueryOptions) (plan fanout.Plan, err error) {
 	if opts.Parallel < 0 || opts.Timeout < 0 {
 		return plan, fmt.Errorf("QueryOptions has Parallel %d and Timeout %v; neither may be negative", opts.Parallel, opts.Timeout)
+	}
+	if err := queries.CheckHeaders(codec.HeadersFrom(ctx)); err != nil {
+		return plan, err
 	}
 	to, err := queries.ParseTarget(target)
 	if err != nil {

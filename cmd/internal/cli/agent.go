@@ -34,13 +34,9 @@ If the seed cannot connect back to an agent that has an identity, for example be
 the agent becomes a leaf. A leaf sends and receives messages through outbound connections
 to two members, its homes.
 
-Incoming messages go to "parley listen". If no listener accepts a message, the default
-behavior (see --print) depends on the message:
-
-   without a topic  printed on standard output, and counted as handled
-   with a topic     rejected; the sender exits with code 7
-   from an outbox   left in the sender's outbox (or printed, if it has
-                    no topic and the agent runs in a terminal)
+Incoming messages go to "parley listen". If no listener accepts a message, the sender exits
+with code 7, and a stored message waits in its outbox. An agent in a terminal instead prints
+messages that have no topic, which counts as handling them (see --print).
 
 The agent can also run listeners itself. Each [[handler]] table in --config accepts the
 topic, group, exec, worker, parallel and timeout flags of "parley listen" as keys:
@@ -88,7 +84,6 @@ type agentOptions struct {
 	name, bind, advertise      string
 	join, retryJoin, endpoints []string
 	tag, group, maps           []string
-	tagFrom                    command.Source
 	leaf, leafRate             string
 	mtu, maxLeaves             int
 	savePower                  bool
@@ -130,7 +125,7 @@ func (o *agentOptions) Flags(f *command.Flags) {
 	f.SeedsOrInvitation(&o.retryJoin, "retry-join", "like --join, but keep retrying the seed at `HOST:PORT` or the invitation; repeatable").Heading("Cluster")
 	f.List(&o.endpoints, "endpoints", "allow other nodes to offer services at hosts in `NETWORK`, such as 10.1.0.0/16 or example.com, in addition to their own address; repeatable").
 		Heading("Network")
-	f.List(&o.tag, "tag", "set a gossip tag, `KEY=VALUE`, which appears in the member list and defines the group @KEY=VALUE; repeatable").Source(&o.tagFrom)
+	f.List(&o.tag, "tag", "set a gossip tag, `KEY=VALUE`, which appears in the member list and defines the group @KEY=VALUE; repeatable")
 	f.List(&o.group, "group", "add the node and all its listeners to `GROUP` while the agent runs; repeatable").
 		Heading("Messages")
 	f.List(&o.maps, "map", "replicate the shared map `NAME` for \"parley map\" and clients; with NAME:owned a key is deleted when its node goes away, and with NAME:24h it expires at that age; repeatable").
@@ -157,7 +152,7 @@ func (o *agentOptions) Flags(f *command.Flags) {
 	f.Int(&o.plainPullPort, "plain-pull-port", "TCP `PORT` for plain pushes; 0: any free port").Heading("Plain SP")
 	f.String(&o.relay, "relay", "use a relay when there is no direct route, and relay for other nodes, including between leaves: `on|off`; without certificates, a relay can read the messages").
 		Default("on").OnOff().Choices("on", "off").Heading("Network")
-	f.String(&o.print, "print", "print and acknowledge messages that have no listener: `auto|on|off`; auto prints only those without a topic").
+	f.String(&o.print, "print", "print and acknowledge messages for this node that have no listener: `auto|on|off`; auto prints only on a terminal, and only those without a topic").
 		Default("auto").OnOff().Choices("auto", "on", "off").Heading("Messages")
 	f.String(&o.files, "files", "accept files from \"parley cp\" into `DIRECTORY`, replacing any file with the same name (default: files are rejected)").Dangerous().
 		Heading("Messages")
@@ -189,7 +184,6 @@ func (o *agentOptions) run(ctx context.Context, c *command.Invocation) (err erro
 	if err != nil {
 		return err
 	}
-	warnOfTagFlag(c)
 	if hint := o.hintWithoutIdentity(); hint != "" {
 		c.Notice("warning: this agent has no identity, so it cannot join a secured cluster; %s", hint)
 		defer func() {

@@ -78,8 +78,6 @@ func checkSingleTag(tag string) error {
 	return nil
 }
 
-func warnOfTagFlag(*command.Invocation) {}
-
 func warn(c *command.Invocation, warnings []string) {
 	for _, w := range warnings {
 		c.Notice("warning: %s", w)

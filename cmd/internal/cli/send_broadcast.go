@@ -49,7 +49,7 @@ func (o *broadcastOptions) Flags(f *command.Flags) {
 	o.topicFlag(f)
 	o.fileFlag(f)
 	f.Bool(&o.to.Reliable, "reliable", "send to each member and wait for its acknowledgment; implied by --header").Alias("r", "acked")
-	f.String(&o.to.Node, "to", "send only to the members of `GROUP`, such as @web or @role=web").Source(&o.groupFrom).Complete(o.completeGroups)
+	f.String(&o.to.Node, "to", "send only to the members of `GROUP`, such as @web or @role=web").Source(&o.groupFrom).Complete(o.completeGroups).NotEmpty()
 	f.Bool(&o.to.Alive, "alive", "with --reliable: ignore members that have failed or just left")
 	o.headerFlag(f)
 	f.Bool(&o.wait, "wait", "wait up to --timeout for the local agent and the first receiver, and with --reliable for its listener").Alias("w")
