@@ -77,11 +77,7 @@ func (j *joiner) rejoin() {
 			continue
 		}
 		n.expire()
-		wasWaiting := j.checkJoined() != nil
 		round := j.retry(n.ctx)
-		if wasWaiting && j.checkJoined() == nil {
-			n.view.noteChange() // the member list does not change if the seeds turn out to be this node
-		}
 		// Do not reset the backoff in a large cluster, where rounds are expensive. A departure still resets it through
 		// rejoinNow.
 		if !round.Busy && n.view.gossiping() <= smallCluster {
@@ -106,7 +102,9 @@ func (j *joiner) rejoin() {
 
 func (j *joiner) retry(ctx context.Context) redial.Round {
 	n := j.node
-	defer n.sharing.beginRetry()()
+	if j.checkJoined() != nil {
+		defer n.sharing.beginJoin()() // a state must not count as synced while the member list is still arriving
+	}
 	n.homes.forgetUnlisted()
 	c := j.census()
 	needsSeed := j.needsSeed(c)

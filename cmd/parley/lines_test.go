@@ -133,9 +133,10 @@ func TestLinesThatFail(t *testing.T) {
 	h.feed(three, "push", "--lines", "--keep-going", "-t", "unheard", "node1").wantExit(t, 7, "NOT DELIVERED: lines 1-3\n")
 	h.feed(three, "publish", "--lines", "--keep-going", "--require", "unheard").wantExit(t, 7, "NOT DELIVERED: lines 1-3\n")
 	h.feed(three, "publish", "--lines", "unheard").wantExit(t, 0, "line 1 went to no subscriber", "3 lines queued")
-	h.feed(three, "publish", "--lines", "--acked", "unheard").wantExit(t, 0, "3 lines published (3 to no subscriber)")
-	if r := h.feed(three, "publish", "--lines", "--acked", "--json", "unheard"); strings.Count(r.out, `"outcome":"queued"`) != 3 {
-		t.Errorf("acknowledged lines without a subscriber: got %s, want 3 queued", r.out)
+	h.feed(three, "publish", "--lines", "--keep-going", "--acked", "unheard").wantExit(t, 7, "NOT DELIVERED: lines 1-3\n")
+	h.feed(three, "publish", "--lines", "--acked", "--keep", "kept").wantExit(t, 0, "3 lines published (3 to no subscriber)")
+	if r := h.feed(three, "publish", "--lines", "--acked", "--keep", "--json", "kept"); strings.Count(r.out, `"outcome":"queued"`) != 3 {
+		t.Errorf("retained lines without a subscriber: got %s, want 3 queued", r.out)
 	}
 	h.feed("\xff\xfea\x00", "send", "--lines", "node1").wantExit(t, 1, "no line was sent", "UTF-16")
 	h.fails(1, []string{"--file"}, "send", "--lines", "node1", "jobs.txt")
@@ -227,9 +228,9 @@ func TestSubscribeToSeveralPatterns(t *testing.T) {
 	h := linesHost(t)
 	h.agent("node1")
 	subscriber := h.subscribe("--json", "--count", "3", "orders.*", "*.new", "--topic", "alerts")
-	for _, topic := range []string{"orders.new", "other", "users.new"} {
-		h.must("publish", "--acked", topic, "x")
-	}
+	h.must("publish", "--acked", "orders.new", "x")
+	h.fails(7, []string{"no subscribers"}, "publish", "--acked", "other", "x")
+	h.must("publish", "--acked", "users.new", "x")
 	h.must("publish", "alerts", "x")
 	subscriber.wantExit(0)
 	wantField(t, subscriber.out.String(), "topic", "orders.new", "users.new", "alerts")

@@ -136,7 +136,7 @@ func TestPublishingToListenersIsExplained(t *testing.T) {
 	const sendIt = `node2 listens to shout, but listeners receive only messages sent to their node: use "parley send --topic shout node2"`
 	h.awaitHint(7, sendIt, "publish --require shout x")
 	h.awaitHint(0, sendIt, "publish shout x")
-	h.awaitHint(0, sendIt, "publish --acked shout x")
+	h.awaitHint(7, sendIt, "publish --acked shout x")
 	h.awaitHint(0, sendIt, "publish shout "+h.twoLines())
 	h.awaitHint(7, sendIt, "publish --require shout "+h.twoLines())
 	h.awaitHint(0, sendIt, "subscriptions shout")

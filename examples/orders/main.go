@@ -9,7 +9,6 @@ package main
 
 import (
 	"context"
-	"errors"
 	"flag"
 	"fmt"
 	"log"
@@ -47,10 +46,8 @@ func shop(ctx context.Context, node *parley.Node) error {
 	for n := 1; ; n++ {
 		order := fmt.Sprint("order ", n)
 		receipt, err := node.Topics.Publish(ctx, "orders.new", []byte(order), parley.Acked)
-		if errors.Is(err, parley.ErrIncomplete) {
+		if err != nil { // a subscriber missed the order, or there is none yet
 			log.Print(err)
-		} else if err != nil {
-			return err
 		}
 		fmt.Println(order, "was handled by", receipt.Handled)
 		select {

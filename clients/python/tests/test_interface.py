@@ -84,7 +84,7 @@ class Interface(AsyncCase):
         for timeout in (None, math.inf, timedelta(seconds=LIMIT)):
             await self.client.send("a", self.topic, "zero", key=0, timeout=timeout)
             await self.client.send("a", self.topic, "uuid", key=uuid.UUID(self.topic), timeout=timeout)
-            self.assertEqual((await self.client.publish(self.topic, acked=True, timeout=timeout)).nodes, 0)
+            self.assertEqual((await self.client.publish(self.topic, confirm=True, timeout=timeout)).nodes, 0)
         self.assertEqual([m.text for m in pickle.loads(pickle.dumps(got))], ["zero", "uuid"])
 
     async def test_encode(self) -> None:

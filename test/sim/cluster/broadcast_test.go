@@ -137,7 +137,7 @@ func TestReliableBroadcastReportsCrashedMember(t *testing.T) {
 		harness.WaitStatus(t, nodes[0], "node3", cluster.Failed)
 		nodes[1].Leave()
 		harness.WaitStatus(t, nodes[0], "node2", cluster.Left)
-		receipt, err := nodes[0].Cast.Reliable(ctx, "t", nil)
+		receipt, err := nodes[0].Cast.Reliable(ctx, "t", nil, broadcast.AliveOnly)
 		if !errors.Is(err, broadcast.ErrAlone) || !errors.Is(receipt.Unreached["node2"], cluster.ErrLeft) || !errors.Is(receipt.Complete(), cluster.ErrFailed) {
 			t.Errorf("got receipt %+v, %v; want ErrAlone, with node2 left and node3 failed", receipt, err)
 		}

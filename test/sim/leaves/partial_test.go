@@ -35,9 +35,8 @@ func TestObserverReportsThatNoMemberListedTheNodesThatAreDown(t *testing.T) {
 		w.leaf("device", w.recordBroadcasts, func(cfg *parley.Config) { cfg.Cluster.Tags = map[string]string{"role": "till"} })
 		observer := w.member("command", asObserver)
 		complete := func() error {
-			r, err := observer.Broadcast.To(t.Context(), "@role=till", "prices", nil)
-			must(t, err)
-			return r.Complete()
+			_, err := observer.Broadcast.To(t.Context(), "@role=till", "prices", nil)
+			return err
 		}
 		must(t, complete())
 
@@ -81,8 +80,7 @@ func TestObserverThatReachesNoHomeHasAPartialView(t *testing.T) {
 		home.process.Kill() // the server still lists it and its leaf as alive
 		must(t, observer.Join(t.Context()))
 		r, err := observer.Broadcast.To(t.Context(), "@role=till", "prices", nil)
-		must(t, err)
-		if !w.named("device").has("prices ") && !errors.Is(r.Complete(), wiring.ErrPartialView) {
+		if !w.named("device").has("prices ") && !errors.Is(err, wiring.ErrPartialView) {
 			t.Errorf("the device was neither reached nor reported: %+v", r)
 		}
 		if err := wiring.LeafTrackerOf(observer.Cluster).AwaitTracked(t.Context(), "*"); !errors.Is(err, wiring.ErrPartialView) {
@@ -185,10 +183,9 @@ func TestObserverThatReachesSomeHomes(t *testing.T) {
 				}})
 			}
 			must(t, observer.Join(t.Context()))
-			r, err := observer.Broadcast.To(t.Context(), "@role=till", "prices", nil)
-			must(t, err)
+			_, broadcastErr := observer.Broadcast.To(t.Context(), "@role=till", "prices", nil)
 			sendErr := observer.Mail.Send(t.Context(), "device", "hello", nil)
-			for _, err := range []error{r.Complete(), sendErr} {
+			for _, err := range []error{broadcastErr, sendErr} {
 				if lost == 1 && (err != nil || !device.has("prices ")) || lost == 2 && !errors.Is(err, wiring.ErrPartialView) {
 					t.Errorf("with %d of the device's 2 homes unreachable: got %v, want success for 1 and ErrPartialView for 2", lost, err)
 				}

@@ -5,6 +5,7 @@ package leaves
 import (
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"testing"
@@ -25,7 +26,11 @@ func subscribe(t *testing.T, n *node, topic string) {
 
 func wantHandled(t *testing.T, from *node, topic string, want int) {
 	t.Helper()
-	if r, err := from.Topics.Publish(t.Context(), topic, nil, pubsub.Acked); err != nil || len(r.Handled) != want {
+	var wantErr error
+	if want == 0 {
+		wantErr = pubsub.ErrNoSubscribers
+	}
+	if r, err := from.Topics.Publish(t.Context(), topic, nil, pubsub.Acked); !errors.Is(err, wantErr) || len(r.Handled) != want {
 		t.Errorf("%s published %s: got %+v, %v; want %d handlers", from.Name(), topic, r, err, want)
 	}
 }

@@ -46,7 +46,7 @@ func TestReceiptsAreTrueWhileHomesRestart(t *testing.T) {
 				switch {
 				case slices.Contains(r.Handled, subscriber.Name()):
 					handled++
-				case errors.Is(err, pubsub.ErrIncomplete), slices.Contains(r.Down, subscriber.Name()):
+				case errors.Is(err, pubsub.ErrIncomplete) && !errors.Is(err, pubsub.ErrNoSubscribers), slices.Contains(r.Down, subscriber.Name()):
 				default:
 					t.Fatalf("round %d: %s silently skipped %s: %+v, %v", round, n.Name(), subscriber.Name(), r, err)
 				}

@@ -52,7 +52,7 @@ func TestCutOffLeafDoesNotClaimThatNobodySubscribes(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		hub := w.member("hub")
 		sensor := w.leaf("sensor", device)
-		w.publish(sensor, "readings", "before", pubsub.Acked)
+		w.publish(sensor, "readings", "before")
 		heal := w.cut(sensor)
 		time.Sleep(3 * time.Minute)
 		readings := w.subscribe(hub, "readings")

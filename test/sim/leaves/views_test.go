@@ -254,8 +254,8 @@ func (v *view) checkPublish() {
 		v.t.Errorf("publish: received: %t; receipt: %+v, error: %v", got, r, err)
 	}
 	// A subscription ends when its node leaves, but a caller that is cut off cannot know that.
-	mustFail := !got && (v.kind.isCutOff || v.state.status == cluster.Failed)
-	if (err != nil) != mustFail || r.Complete() == mustFail {
+	hasEnded := !got && !v.kind.isCutOff && v.state.status != cluster.Failed
+	if (err == nil) != got || r.Complete() != got || errors.Is(err, pubsub.ErrNoSubscribers) != hasEnded {
 		v.t.Errorf("publish: received: %t; receipt: %+v, error: %v", got, r, err)
 	}
 }

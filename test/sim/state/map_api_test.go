@@ -74,8 +74,8 @@ func TestDefaultLosesToEveryValueAndDeletion(t *testing.T) {
 		b := w.openFlags(alone, parley.MapOptions{})
 		must(t, b.Join(t.Context()))
 		c := w.start("c")
+		must(t, c.flags.Synced(t.Context()))
 		for _, n := range []node{b, c} {
-			must(t, n.flags.Synced(t.Context()))
 			for _, key := range []string{"set", "deleted", "new"} {
 				must(t, n.flags.SetDefault(key, "on"))
 			}

@@ -177,7 +177,7 @@ func TestNodeThatWaitsForASeedStillRepairs(t *testing.T) {
 	})
 }
 
-func TestSyncedWaitsForTheFirstAttemptOfRetryJoin(t *testing.T) {
+func TestSyncedWaitsForTheSeedsOfRetryJoin(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		first := w.start("first")
 		must(t, first.flags.Set("k", "v"))
@@ -203,8 +203,6 @@ func TestSyncedWaitsForTheFirstAttemptOfRetryJoin(t *testing.T) {
 		}
 		wantKeys(1, "configured", true)
 		wantKeys(1, "called", false)
-		w.Kill("first")
-		wantKeys(0, "alone", true)
 	})
 }
 

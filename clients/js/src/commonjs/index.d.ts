@@ -220,7 +220,7 @@ export interface PublishOptions extends CallOptions {
   confirm?: boolean;
   /** Like `confirm`, but also fail if there are no subscribers. */
   require?: boolean;
-  /** Wait until all subscribers have handled the message. */
+  /** Wait until all subscribers have handled the message. Fail if there are none, unless the message is retained. */
   acked?: boolean;
 }
 
@@ -565,7 +565,7 @@ export interface Published {
   nodes: number;
   groups: number;
   handled: string[];
-  /** Whether `failed` and `lacking` are both empty. With `acked`, also false if all subscribers are down. */
+  /** Whether `failed` and `lacking` are both empty. With `acked`, also false if no subscriber handled the message. */
   complete: boolean;
   /** An error for each receiver whose copy was dropped. */
   failed: Record<string, ParleyError>;

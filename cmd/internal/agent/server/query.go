@@ -28,24 +28,17 @@ func requestAllQuery() []string {
 	return names
 }
 
-// audience lists the nodes that a query addresses. It fails if the agent has not seen its cluster yet and knows only
-// itself. If the agent remembers members from before a restart, it succeeds and reports them as unreached.
+// audience lists the nodes that a query addresses.
 func (b *base) audience(ctx context.Context, to api.SendOptions) (api.Audience, error) {
 	if err := b.awaitJoin(ctx, false); err != nil {
 		return api.Audience{}, err
 	}
 	notJoined := b.agent.CheckJoined()
 	a, err := b.agent.Audience(ctx, to)
-	knowsOnlyItself := err == nil && a.Size() == 1 && len(a.Nodes) == 1 && b.isSelf(a.Nodes[0])
-	if notJoined != nil && (knowsOnlyItself || deniesReceiver(err)) {
+	if notJoined != nil && deniesReceiver(err) {
 		return api.Audience{}, notJoined
 	}
 	return a, err
-}
-
-func (b *base) isSelf(node string) bool {
-	name, _ := b.agent.Self()
-	return node == name
 }
 
 func (c *apiCall) listAudience(ctx context.Context) (any, error) { return c.audience(ctx, c.to) }

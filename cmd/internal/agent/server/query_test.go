@@ -13,14 +13,11 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
-// Audience returns two live nodes and one failed node by default. The group @none is empty, and @self contains only
-// node1.
+// Audience returns two live nodes and one failed node by default. The group @none is empty.
 func (s *fakeAgent) Audience(_ context.Context, to api.SendOptions) (api.Audience, error) {
 	switch to.Node {
 	case "@none":
 		return api.Audience{}, api.NewFault(api.CodeEmptyGroup, api.NotDelivered, "no members", nil).Suggesting("did you mean @secret?")
-	case "@self":
-		return api.Audience{Nodes: []string{"node1"}}, nil
 	case "@slow":
 		return api.Audience{}, api.NewFault(api.CodeTimeout, api.NotDelivered, "timed out", nil)
 	case "@unfetched":
@@ -152,7 +149,7 @@ func (aloneAgent) CheckJoined() error { return errJoining }
 func TestQueryOfAnAgentThatHasNotSeenItsCluster(t *testing.T) {
 	t.Parallel()
 	b := &base{agent: aloneAgent{newFakeAgent()}}
-	for group, want := range map[string]error{"@self": errJoining, "@none": errJoining, "@remembered": nil} {
+	for group, want := range map[string]error{"@none": errJoining, "@live": nil} {
 		if _, err := b.audience(t.Context(), api.SendOptions{Node: group}); err != want {
 			t.Errorf("%s: got %v, want %v", group, err, want)
 		}

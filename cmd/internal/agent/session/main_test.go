@@ -184,7 +184,7 @@ func (p *peer) awaitInterest() {
 	p.t.Helper()
 	testwait.For(p.t, "the subscriptions of all members are known", func() bool {
 		p.send(`{"type":"publish","topic":"unheard","acked":true,"timeout":%q}`, testwait.Limit)
-		return p.expect(frame.TypeResult, frame.TypeFault).Type == frame.TypeResult
+		return p.expect(frame.TypeFault).Error.Code == api.CodeNoListener
 	})
 }
 
