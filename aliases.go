@@ -176,8 +176,8 @@ const (
 func Owner(key string) CallOption { return unicast.Owner(key) }
 
 // Key sets an idempotency key. A repeated message with the same key gets the result of the first instead of
-// being handled again, even if that result was a failure or timeout. The receiver forgets its keys when it
-// restarts. See [unicast.Key].
+// being handled again, even if that result was a failure or timeout. The key must not be empty. See
+// [unicast.Key].
 func Key(k string) CallOption { return unicast.Key(k) }
 
 // TTL makes the message expire if its handler has not started within d of the call. See [unicast.TTL].

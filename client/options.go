@@ -51,7 +51,8 @@ func Wait() CallOption { return option(func(m *outgoing) { m.Wait = true }) }
 // Key sets an idempotency key for Send, Request or Put, which makes the call safe to retry after [ErrUnknownOutcome]. A
 // retry with the same key returns the first result instead of repeating the work. The key must not be empty.
 //
-// For Send and Request, the receiver forgets its keys when it restarts, and a call to a group also needs [Owner].
+// For Send and Request, a retry fails with [ErrUnknownOutcome] if the receiver has restarted, and a call to a group also
+// needs [Owner].
 func Key(key string) CallOption {
 	return checkedOption(api.OptionKey, func(m *outgoing) { m.Key = api.FitKey(key) })
 }

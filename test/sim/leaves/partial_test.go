@@ -196,7 +196,7 @@ func TestObserverThatReachesSomeHomes(t *testing.T) {
 
 			must(t, device.Shutdown(t.Context()))
 			time.Sleep(time.Second)
-			_, err = observer.Cluster.GroupMembers("@role=till")
+			_, err := observer.Cluster.GroupMembers("@role=till")
 			must(t, err)
 		})
 	}
