@@ -36,6 +36,7 @@ const MIN_POLL_TIMEOUT = 5000;
  * Adds the query's ID to the headers.
  * @param {import("./frames.js").Frame} fields
  * @param {string} id
+ * @returns {import("./frames.js").Frame}
  */
 function withQueryHeader(fields, id) {
   const headers = { ...fields.headers, [QUERY_HEADER]: id };

@@ -270,6 +270,7 @@ describe("requestAll under faults", { timeout }, () => {
     await agents.a.kill();
     agents.a.flags = ["--join", agents.b.info.addr];
     await agents.a.start();
+    b.open(); // b keeps the only slot until its handler has finished
     assert.deepEqual(await results, [`b agent_unreachable ${UNKNOWN}`, "c ok", "d ok"]);
   });
 });

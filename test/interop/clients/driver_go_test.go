@@ -70,7 +70,10 @@ func (d *goDriver) call(ctx context.Context, o order) (string, error) {
 		reply, err := d.client.Request(ctx, o.To, o.Topic, body, client.Wait())
 		return string(reply), err
 	}
-	options := []client.CallOption{client.KeepResult(), client.Key(o.Key)}
+	options := []client.CallOption{client.KeepResult()}
+	if o.Key != "" {
+		options = append(options, client.Key(o.Key))
+	}
 	if o.Attempts > 0 {
 		options = append(options, client.Attempts(o.Attempts))
 	}
