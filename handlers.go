@@ -67,7 +67,8 @@ type storedKey struct{}
 //
 // Stored messages are delivered at least once: after a handler error or a crash, the message arrives again
 // with the same ID. Writes to the transaction take effect exactly once. For a message sent to a group, they
-// take effect once on each member that receives it.
+// take effect once on each member that receives it. On a node without [Config.DataDir], a write fails, and so does
+// the attempt.
 //
 // The transaction is exclusive: from its first use until the handler returns, it blocks all other inbox
 // transactions.

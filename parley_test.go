@@ -106,7 +106,7 @@ func TestDurableMessageWaitsForItsRoute(t *testing.T) {
 	simulate(t, func(t *testing.T, c *parleytest.Cluster) {
 		mux := unicast.NewMux()
 		a := c.Start(parley.Config{Name: "a", DataDir: t.TempDir(), Outbox: outbox.Config{MaxAttempts: 2}})
-		b := c.Start(parley.Config{Name: "b", Handler: mux})
+		b := c.Start(parley.Config{Name: "b", DataDir: t.TempDir(), Handler: mux})
 		_, err := a.Outbox.Put(t.Context(), "b", "order", []byte(`"tea"`), outbox.Options{})
 		must(t, err)
 		time.Sleep(30 * time.Second)

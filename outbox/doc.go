@@ -33,7 +33,7 @@
 //   - A message takes effect exactly once, because the [Handler]'s writes to its [Tx] are committed atomically with the
 //     record that the message was handled. The handler itself may run again after a crash.
 //   - A message is not handled after its time to live (TTL) expires.
-//   - A message that cannot be delivered becomes a dead letter, with a [Reason]. Dead letters can be listed and retried.
+//   - A message that cannot be delivered becomes a dead letter, with a [Reason]. It is kept until it is retried or removed.
 //
 // # Jobs
 //
@@ -57,6 +57,9 @@
 // from 100 ms up to Config.MaxBackoff. Once the attempts have spanned Config.RetryFor, the message becomes a dead
 // letter and the next message is delivered. [ErrNever] makes it a dead letter immediately. A rejection by the
 // receiver's policy (see package identity) counts as a handler error.
+//
+// If a receiver crashes twice with the same messages in flight, they are sent one at a time, and each further crash
+// counts as a handler error.
 //
 // [ErrNotNow] does not count as a failed attempt. The message blocks all later messages in its queue, regardless of
 // their topics, until it is handled, is removed or expires. [Outbox.List] shows which message blocks the others, and a
@@ -134,11 +137,11 @@
 // # Limits
 //
 //	Resource                   Limit                  At the limit
-//	queued messages            Config.MaxBytes        Put returns *FullError
+//	messages and dead letters  Config.MaxBytes        Put returns *FullError
 //	idempotency keys           see Config.MaxBytes    Put returns *FullError for a new key
 //	receivers                  16,384                 Put returns *FullError
-//	finished jobs              Config.MaxResultBytes  the largest receiver's oldest are dropped; lost results are counted and logged
-//	dead letters               Config.MaxDeadBytes    the largest receiver's oldest are dropped, counted and logged
+//	unread results             Config.MaxResultBytes  Put returns *FullError for Options.Result; further results wait
+//	other finished jobs        Config.MaxResultBytes  the largest receiver's oldest are evicted
 //	in flight to one node      7 MiB or one message   (lower with little bandwidth or a slow handler)
 //	in flight in total         Messenger's memory     other receivers wait
 //	streams per sender         16                     the Inbox evicts the oldest

@@ -79,13 +79,14 @@ func clampDelay(asked time.Duration) time.Duration {
 // FullError reports the limit that a Put would exceed. Nothing was stored. If Used plus Size does not exceed Limit, the
 // remaining space is reserved for other receivers; see Config.MaxBytes.
 type FullError struct {
-	What              string // "messages" or "keys" (both measured in bytes), or "receivers"
+	What              string // "messages", "keys" or "results" (all measured in bytes), or "receivers"
 	Used, Size, Limit int64  // the amount in use, the amount that the message needs, and the maximum
 }
 
 const (
 	fullOfMessages  = "messages"
 	fullOfKeys      = "keys"
+	fullOfResults   = "results"
 	fullOfReceivers = "receivers"
 )
 
@@ -95,8 +96,13 @@ func (e *FullError) Error() string {
 		return fmt.Sprintf("the outbox is full: it has reached its limit of %d receivers", e.Limit)
 	}
 	usage := fmt.Sprintf("%d of %d bytes are used", e.Used, e.Limit)
-	if e.What == fullOfKeys {
+	switch e.What {
+	case fullOfMessages:
+		usage += " for unfinished jobs and dead letters"
+	case fullOfKeys:
 		usage += " for the idempotency keys of the last hour"
+	case fullOfResults:
+		return "the outbox has no space for more results from this receiver until earlier ones are read or expire: " + usage + " for unread results"
 	}
 	if e.Used+e.Size <= e.Limit {
 		return fmt.Sprintf("the outbox is full for this receiver: %s, and the rest is reserved for receivers that use less", usage)

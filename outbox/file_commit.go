@@ -52,10 +52,11 @@ type change struct {
 
 // totals holds statistics for the whole file. Only the committing goroutine changes them.
 type totals struct {
-	used     int64  // size of all queued and delayed messages
-	pending  uint64 // number of queued messages
-	dead     uint64 // number of dead letters, including damaged ones
-	deadSize int64
+	used     int64   // size of all queued and delayed messages
+	pending  uint64  // number of queued messages
+	dead     uint64  // number of dead letters, including damaged ones
+	deadSize int64   // size of the dead letters in the file
+	deadUsed int64   // the part of deadSize that counts toward Config.MaxBytes
 	expiry   instant // earliest TTL expiry, or 0
 
 	keys      int
@@ -67,6 +68,7 @@ type totals struct {
 	results      uint64
 	outputs      uint64 // number of job results that contain a handler's output
 	resultsSize  int64
+	unreadSize   int64   // the part of resultsSize that must not be evicted
 	oldestResult instant // 0 if there are no results
 
 	tombstones int
@@ -346,6 +348,7 @@ func (o *Outbox) finish(ops []*op, err error) {
 func (o *Outbox) commitOnce(ops []*op, inPlace bool) error {
 	return o.commit(func(c *change) error {
 		c.inPlace = c.inPlace || inPlace
+		c.saveReads()
 		for _, p := range ops {
 			p.Err = p.apply(c)
 		}

@@ -55,6 +55,7 @@ func (o *Outbox) loadOnce(inPlace bool) error {
 			c.restartExpiry()
 		}
 		c.loadJobs()
+		c.loadOwnQueue()
 		c.write()
 		return nil
 	})

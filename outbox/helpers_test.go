@@ -165,7 +165,11 @@ func (r fakeNode) open(t testing.TB, dir string, cfg Config) *Outbox {
 // inbox opens an Inbox that is closed when the test finishes, and adds the node to the directory.
 func (r fakeNode) inbox(t testing.TB, dir string, h HandlerFunc) *Inbox {
 	t.Helper()
-	b, err := OpenInbox(dir, r, r, h, InboxConfig{Logger: silent})
+	cfg := InboxConfig{Logger: silent}
+	if dir == "" {
+		dir, cfg.noSync = t.TempDir(), true
+	}
+	b, err := OpenInbox(dir, r, r, h, cfg)
 	if err != nil {
 		t.Fatal(err)
 	}

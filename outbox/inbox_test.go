@@ -421,7 +421,7 @@ func TestForbiddenSender(t *testing.T) {
 	o := w.node("node1").open(t, t.TempDir(), Config{MaxAttempts: 2, MaxBackoff: time.Millisecond})
 	node2 := w.node("node2")
 	var log bytes.Buffer
-	b, err := OpenInbox("", node2, node2, HandlerFunc(journal), InboxConfig{Logger: slog.New(slog.NewTextHandler(&log, nil))})
+	b, err := OpenInbox(t.TempDir(), node2, node2, HandlerFunc(journal), InboxConfig{noSync: true, Logger: slog.New(slog.NewTextHandler(&log, nil))})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -507,5 +507,31 @@ func TestDamagedInboxValueHasPublicErrorTypes(t *testing.T) {
 	damage, ok := errors.AsType[*DamagedError](err)
 	if !ok || *damage != (DamagedError{"number of the inbox", "it has 3 bytes"}) || !errors.As(err, new(*StoreError)) {
 		t.Errorf("got %v, want a DamagedError for the inbox number and a StoreError", err)
+	}
+}
+
+func TestTemporaryInboxAcknowledgesNoWrites(t *testing.T) {
+	w := newNetwork()
+	node2 := w.node("node2")
+	b, err := OpenInbox("", node2, node2, HandlerFunc(func(_ context.Context, tx *Tx, m Message) error {
+		if tx.Get("b", m.Body) == nil && string(m.Body) == "write" {
+			_ = tx.Put("b", m.Body, nil)
+		}
+		return nil
+	}), InboxConfig{Logger: silent})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer b.Close()
+	node2.appear()
+	o := w.node("node1").open(t, t.TempDir(), forJobs)
+	write, read := put(t, o, "node2", "write", Options{Attempts: 1}), put(t, o, "node2", "read")
+	flush(t, o)
+	wantJob(t, o, read, JobDone)
+	if j := wantJob(t, o, write, JobFailed); !strings.Contains(j.Text, "DataDir") {
+		t.Errorf("got %+v, want the remedy", j)
+	}
+	if err := b.Update(t.Context(), func(tx *Tx) error { return tx.Delete("b", []byte("k")) }); err == nil {
+		t.Error("Update succeeded, want an error")
 	}
 }

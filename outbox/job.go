@@ -40,13 +40,20 @@ type Job struct {
 	Result []byte
 }
 
-// Job returns the state of a message, and its result if one is available. Reading a result does not remove it.
-// If Retry has assigned a new ID to the message, the old ID still refers to it.
+// Job returns the state of a message, and its result if one is available. Reading a result does not remove it,
+// but allows the Outbox to evict it; see Config.MaxResultBytes. If Retry has assigned a new ID to the message, the old
+// ID still refers to it.
 //
 // Errors:
 //   - ErrNotFound: this outbox never issued the ID, or no longer retains the job; see Config.KeepResults
 //   - ErrClosed, *StoreError
 func (o *Outbox) Job(id ID) (Job, error) {
+	j, err := o.peekJob(id)
+	o.noteRead(&j)
+	return j, err
+}
+
+func (o *Outbox) peekJob(id ID) (Job, error) {
 	o.jobReads <- struct{}{}
 	defer func() { <-o.jobReads }()
 	var j Job
@@ -127,6 +134,12 @@ func (e *jobResult) job(id ID) Job {
 // Wait returns the same errors as Job. If ctx is done first, it returns the job's current state with the
 // context's error, and the job continues.
 func (o *Outbox) Wait(ctx context.Context, id ID) (Job, error) {
+	j, err := o.awaitJob(ctx, id)
+	o.noteRead(&j)
+	return j, err
+}
+
+func (o *Outbox) awaitJob(ctx context.Context, id ID) (Job, error) {
 	for {
 		j, again, err := o.awaitChange(ctx, id)
 		if !again {
@@ -140,7 +153,7 @@ func (o *Outbox) awaitChange(ctx context.Context, id ID) (j Job, again bool, err
 	w := o.watch(id)
 	defer o.unwatch(id, w)
 	changed := w.notifier.Next()
-	j, err = o.Job(id)
+	j, err = o.peekJob(id)
 	switch {
 	case err != nil || j.State.isFinished():
 		return j, false, err

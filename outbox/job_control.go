@@ -9,7 +9,6 @@ import (
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/protocol"
-	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
 // Remove deletes a queued message, a delayed message or a dead letter, and releases its idempotency key. The
@@ -151,9 +150,6 @@ func (c *change) requeueDeadLetter(m *located, uniqueID bool) (ID, error) {
 	r.setTTL(r.ttl, o.clock.now())
 	rand.Read(r.stream[protocol.LineageBytes:])
 	value := r.encode(m.ID)
-	if err := c.admitMessage(m.Node, store.Cost(len(value))); err != nil {
-		return ID{}, err
-	}
 	if err := c.admitReceiver(m.Node); err != nil {
 		return ID{}, err
 	}

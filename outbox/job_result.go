@@ -3,7 +3,6 @@ package outbox
 import (
 	"encoding/binary"
 	"fmt"
-	"log/slog"
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
@@ -46,7 +45,7 @@ const (
 	fateRemoved
 	fateRetried // a plain dead letter that Retry has given a new ID
 	fateUnused  // ends a range of sequence numbers that were never issued as IDs; see traceSeq
-	fateDropped // a dead letter that was evicted by newer ones
+	fateDropped // a dead letter that an older release evicted
 )
 
 const (
@@ -95,16 +94,26 @@ func resultCost(key, value []byte) int64 {
 	return store.Cost(len(key)+len(value)) + store.Cost(len(key))
 }
 
-// countResult adds an encoded job result to the totals if sign is 1, and subtracts it if sign is -1.
-func (c *change) countResult(key, value []byte, sign int64) {
+// hasOutput reports whether an encoded job result contains a handler's result.
+func hasOutput(value []byte) bool {
 	const flags = store.HeaderSize + resultFlagsAt
+	return len(value) > flags && value[flags]&resultPresent != 0
+}
+
+// countResult adds an encoded job result to the totals if sign is 1, and subtracts it if sign is -1. Subtract a result
+// before you change its entry in bucketResultTimes; see isUnread.
+func (c *change) countResult(key, value []byte, sign int64) {
 	c.results += uint64(sign)
-	size := sign * resultCost(key, value)
+	size, kind := sign*resultCost(key, value), evictableShare
 	c.resultsSize += size
-	c.shares.add(resultShare, string(nodeOfKey(key)), share{bytes: size})
-	if len(value) > flags && value[flags]&resultPresent != 0 {
+	if hasOutput(value) {
 		c.outputs += uint64(sign)
 	}
+	if isUnread(c.tx, key, value) {
+		c.unreadSize += size
+		kind = unreadShare
+	}
+	c.shares.add(kind, string(nodeOfKey(key)), size)
 }
 
 func outputsCost(outputs ...codec.OutboxOutput) (size int64) {
@@ -137,16 +146,6 @@ func (c *change) delivered(s stored, failures uint32, output *codec.OutboxOutput
 	c.storeResult(id, e)
 }
 
-func (c *change) dropped(seqID ID, e *Entry) {
-	if e.ID == seqID {
-		c.loseTrace(seqID)
-		return
-	}
-	end := jobResultOf(e, fateDropped)
-	end.detail, end.body = uint64(e.Reason), []byte(e.Text+"; its body was evicted to make space for newer dead letters")
-	c.storeResult(e.ID, end)
-}
-
 func jobResultOf(e *Entry, how fate) jobResult {
 	return jobResult{fate: how, put: e.Put, topic: e.Topic, failures: uint32(e.Attempts), maybeHandled: e.MaybeHandled, wantsResult: e.WantsResult}
 }
@@ -167,26 +166,10 @@ func (c *change) storeResult(id ID, e jobResult) {
 	c.ended = append(c.ended, id)
 }
 
-func (c *change) evictResults(size int64) {
-	for c.resultsSize+size > c.o.cfg.MaxResultBytes {
-		oldest, _ := c.nextToEvict(resultShare, c.tx.Bucket(bucketResultTimes), func(k, _ []byte) []byte { return nodeOfKey(keyOfTimeKey(k)) })
-		if oldest == nil {
-			return
-		}
-		_, id, _ := parseTimeKey(oldest)
-		if e, _ := decodeJobResult(id, c.tx.Bucket(bucketResults).Get(idKey(id))); e.hasResult {
-			c.count(&c.o.stats.ResultsDropped, 1)
-			c.log(c.o.quiet.Warn, "result evicted early to make space for newer ones; shorten the result retention, or make results smaller",
-				slog.String("id", id.String()), slog.Duration("age", c.o.clock.now().sub(e.at)), slog.Int64("limit", c.o.cfg.MaxResultBytes))
-		}
-		c.forgetResult(oldest)
-	}
-}
-
 func (c *change) forgetResult(timeKey []byte) {
 	_, id, _ := parseTimeKey(timeKey)
-	c.tx.Bucket(bucketResultTimes).Delete(timeKey)
 	c.deleteResult(idKey(id))
+	c.tx.Bucket(bucketResultTimes).Delete(timeKey)
 	c.loseTrace(id)
 }
 
@@ -226,7 +209,6 @@ func (c *change) countAllResults() {
 }
 
 func (c *change) loadResults() {
-	c.countAllResults()
 	damaged := make(map[string]error)
 	had := c.verifyIndex(bucketResultTimes, func(add func(key []byte)) {
 		for k, v := range c.tx.Bucket(bucketResults).Pairs(nil) {
@@ -238,6 +220,7 @@ func (c *change) loadResults() {
 			}
 		}
 	})
+	c.countAllResults() // after verifyIndex, which forgets the reads if it rebuilds the index
 	if had > c.results {
 		c.damaged(&DamagedError{"list of results", fmt.Sprintf("it has %d records, expected %d", c.results, had)})
 	}

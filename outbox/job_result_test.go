@@ -95,18 +95,11 @@ func TestSequenceNumberIsNotAJobID(t *testing.T) {
 	}
 }
 
-func TestDroppedLetterIsNotDone(t *testing.T) {
-	w, cfg := newNetwork(), forJobs
-	cfg.MaxDeadBytes = 300
-	o := w.node("node1").open(t, t.TempDir(), cfg)
-	job := put(t, o, "node2", "bad", Options{Result: true})
-	first, second := put(t, o, "node2", "bad"), put(t, o, "node2", "bad")
-	w.node("node2").inbox(t, "", echo)
-	flush(t, o)
-	wantJob(t, o, first, forgotten)
-	wantJob(t, o, second, JobFailed)
-	if j := wantJob(t, o, job, JobFailed); j.Reason != Failed || !strings.Contains(j.Text, ErrNever.Error()+"; its body was evicted to make space") {
-		t.Errorf("got %+v, want Failed with a note that the body was evicted", j)
+func TestLetterThatAnEarlierReleaseEvictedIsNotDone(t *testing.T) {
+	o, id := newNetwork().node("node1").open(t, t.TempDir(), forJobs), ID{"node2", firstJobID}
+	storeResult(t, o, id, jobResult{fate: fateDropped, detail: uint64(Expired), body: []byte("evicted")})
+	if j := wantJob(t, o, id, JobFailed); j.Reason != Expired || j.Text != "evicted" {
+		t.Errorf("got %+v, want the stored reason and text", j)
 	}
 }
 
@@ -142,10 +135,9 @@ func TestMessageThatAnEarlierReleaseRemovedIsNotDone(t *testing.T) {
 	wantJob(t, o, last, JobDone)
 }
 
-func TestResultsAreKeptForADayWithinTheirBound(t *testing.T) {
+func TestResultsAreKeptForADay(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w, dir, cfg := newNetwork(), t.TempDir(), forJobs
-		cfg.MaxResultBytes = 2500
 		o := w.node("node1").open(t, dir, cfg)
 		w.node("node2").inbox(t, "", echo)
 		var ids []ID
@@ -153,10 +145,6 @@ func TestResultsAreKeptForADayWithinTheirBound(t *testing.T) {
 			ids = append(ids, put(t, o, "node2", strings.Repeat("x", 1000), Options{Result: true}))
 		}
 		flush(t, o)
-		wantJob(t, o, ids[0], forgotten)
-		if s := o.Stats(); s.Results != 2 || s.ResultsDropped != 1 {
-			t.Errorf("stats = %+v, want Results 2 and ResultsDropped 1", s)
-		}
 		o.Close()
 		time.Sleep(24*time.Hour - time.Minute)
 		o = w.node("node1").open(t, dir, cfg)
@@ -164,8 +152,8 @@ func TestResultsAreKeptForADayWithinTheirBound(t *testing.T) {
 		wantJob(t, o, ids[1], JobDone)
 		time.Sleep(2 * clockCheckInterval)
 		wantJob(t, o, ids[2], forgotten)
-		if s := o.Stats(); s.Results+s.ResultBytes+s.ResultsDropped != 0 {
-			t.Errorf("stats = %+v, want Results, ResultBytes and ResultsDropped 0", s)
+		if s := o.Stats(); s.Results+s.ResultBytes != 0 {
+			t.Errorf("stats = %+v, want Results and ResultBytes 0", s)
 		}
 	})
 }

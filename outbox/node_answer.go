@@ -28,7 +28,7 @@ const attemptsNever = 1 << 31
 var errInvalidReply = errors.New("the receiver's response is invalid")
 
 func (c *change) applyReply(q *queue, a *answer) error {
-	o, st, reply := c.o, c.state(q.node), &a.OutboxReply
+	st, reply := c.state(q.node), &a.OutboxReply
 	switch {
 	case a.stream != st.stream:
 		return nil // an earlier reply has replaced the stream that these numbers belong to
@@ -41,22 +41,20 @@ func (c *change) applyReply(q *queue, a *answer) error {
 	case reply.Verdict == codec.OutboxGap:
 		return fmt.Errorf("%w: it reports a gap after %d, but was sent the messages after %d", errInvalidReply, reply.Last, st.acked)
 	}
+	for _, out := range reply.Outputs {
+		if err := c.admitResultOf(ID{q.node, out.Seq}); err != nil {
+			return fmt.Errorf("the receiver finished the job, but the result cannot be recorded: %w", err)
+		}
+	}
 	c.dequeueUpTo(q.node, st, reply)
 	st.inbox = reply.Inbox
 	st.offered = max(st.offered, st.next-1)
 	hasFailed := c.noteUnfinished(ID{q.node, reply.Last + 1}, reply)
 	if hasFailed && reply.Last+1 <= a.last {
-		if st.failed != reply.Last+1 {
-			st.failed, st.attempts = reply.Last+1, 0
-			c.log(o.quiet.Warn, "the receiver's handler failed", slog.String("peer", q.node), slog.Uint64("seq", queued(c.tx, ID{q.node, st.failed}).jobID().Seq),
-				slog.String("err", reply.Text))
-		}
-		st.attempts++
+		c.noteFailure(ID{q.node, reply.Last + 1}, reply.Text)
 		if reply.Note == codec.NoteNever {
 			st.attempts |= attemptsNever
 		}
-		st.text = reply.Text[:min(len(reply.Text), delivery.MaxFailText)]
-		c.count(&o.stats.Failures, 1)
 	}
 	c.then(func() {
 		q.rewound, q.peerLostState = false, false
@@ -65,6 +63,19 @@ func (c *change) applyReply(q *queue, a *answer) error {
 		}
 	})
 	return nil
+}
+
+// noteFailure counts a failed attempt of the first message for a node.
+func (c *change) noteFailure(id ID, text string) {
+	st := c.state(id.Node)
+	if st.failed != id.Seq {
+		st.failed, st.attempts = id.Seq, 0
+		c.log(c.o.quiet.Warn, "the receiver's handler failed", slog.String("peer", id.Node), slog.Uint64("seq", queued(c.tx, id).jobID().Seq),
+			slog.String("err", text))
+	}
+	st.attempts++
+	st.text = text[:min(len(text), delivery.MaxFailText)]
+	c.count(&c.o.stats.Failures, 1)
 }
 
 func (c *change) dequeueUpTo(node string, st *state, reply *codec.OutboxReply) {

@@ -53,22 +53,54 @@ type unanswered struct {
 	crashes  uint32 // number of instances that left messages up to lostUpTo unacknowledged
 }
 
+// freeCrashes is the number of crashes after which the messages that were in flight are sent one at a time. Only then
+// can a crash be attributed to one of them.
+const freeCrashes = 2
+
+func (u *unanswered) isolates(seq uint64) bool { return u.crashes >= freeCrashes && seq <= u.lostUpTo }
+
 // setInstance records the instance that will receive the next batch. acked is the last message that the receiver has
-// acknowledged.
-func (u *unanswered) setInstance(instance, acked uint64) {
+// acknowledged. If the previous instance crashed while it had only an isolated message, setInstance returns that
+// message's number, and otherwise 0.
+func (u *unanswered) setInstance(instance, acked uint64) (culprit uint64) {
 	if instance == u.instance {
-		return
+		return 0
 	}
 	if u.lostUpTo <= acked {
 		u.crashes = 0
 	}
-	if u.last > acked {
+	switch {
+	case u.last <= acked:
+	case u.isolates(u.last):
+		culprit = u.last
+	default:
 		u.crashes++
 	}
 	u.instance, u.last, u.lostUpTo = instance, 0, max(u.lostUpTo, u.last)
+	return culprit
 }
 
-// lostStarts returns how often a handler may have started a message before the receiver crashed.
+// noteInstance checks whether the receiver of q has restarted, and counts a failure for the message that crashed it.
+func (o *Outbox) noteInstance(q *queue) error {
+	var culprit uint64
+	o.mu.Lock()
+	if at, isOnline := o.online[q.node]; isOnline {
+		culprit = q.unanswered.setInstance(at.Instance, q.state.acked)
+	}
+	o.mu.Unlock()
+	if culprit == 0 {
+		return nil
+	}
+	return o.do(o.ctx, func(c *change) error {
+		id := ID{q.node, culprit}
+		c.markPossiblyHandled(id)
+		c.noteFailure(id, "the receiver crashed while it had the message")
+		return nil
+	})
+}
+
+// lostStarts returns how often a handler may have started a message before the receiver crashed. It omits the
+// starts that count as failures.
 func (u *unanswered) lostStarts(seq uint64) uint32 {
 	if seq > u.lostUpTo {
 		return 0

@@ -94,6 +94,7 @@ type Outbox struct {
 
 	// These fields are used only by the committing goroutine.
 	reclaimRounds int
+	evicted       evictionCursors
 	hasHistory    bool // the file is not new, so sequence numbers for an unknown receiver must not start at 1
 
 	mu      sync.Mutex
@@ -109,6 +110,7 @@ type Outbox struct {
 	reserved int64          // bytes reserved for Puts that have not been committed yet
 	changed  await.Notifier // notified after each commit
 
+	reads     []resultRead // not yet saved, oldest first
 	watched   map[ID]*watchers
 	beginErr  error // the error that prevents due jobs from being queued
 	lastJobID uint64

@@ -644,23 +644,6 @@ func TestList(t *testing.T) {
 	}
 }
 
-func TestOldestDeadLettersAreEvicted(t *testing.T) {
-	t.Parallel()
-	o := newNetwork().node("node1").open(t, t.TempDir(), Config{MaxDeadBytes: 1000})
-	for range 20 {
-		put(t, o, "node2", "x", Options{TTL: time.Millisecond})
-	}
-	testwait.For(t, "all expire", func() bool { return o.Stats().Expired == 20 })
-	s := o.Stats()
-	if s.Dead+s.Dropped != 20 || s.DeadBytes > 1000 || s.Dead < 3 {
-		t.Errorf("stats = %+v, want Dead + Dropped = 20, Dead at least 3 and DeadBytes at most 1000", s)
-	}
-	all, err := o.List("", ID{}, 100)
-	if err != nil || uint64(len(all)) != s.Dead || all[len(all)-1].ID.Seq != 20 {
-		t.Errorf("List = %+v, %v, want the newest dead letters", all, err)
-	}
-}
-
 // A directory cannot be opened twice or by another node.
 func TestDirectoryIsOwned(t *testing.T) {
 	t.Parallel()
@@ -679,7 +662,7 @@ func TestDirectoryIsOwned(t *testing.T) {
 		if _, err := OpenInbox(dir, w.node("node9"), w.node("node9"), HandlerFunc(journal), InboxConfig{Logger: silent}); !errors.Is(err, ErrOtherNode) {
 			t.Errorf("OpenInbox by another node = %v, want ErrOtherNode", err)
 		}
-		for _, cfg := range []Config{{MaxMessage: -1}, {MaxMessage: codec.MaxBody}, {MaxBytes: -1}, {MaxDeadBytes: -1}, {MaxAttempts: -1}, {MaxBackoff: -1}} {
+		for _, cfg := range []Config{{MaxMessage: -1}, {MaxMessage: codec.MaxBody}, {MaxBytes: -1}, {MaxResultBytes: -1}, {MaxAttempts: -1}, {MaxBackoff: -1}} {
 			if _, err := Open(dir, w.node("node1"), w.node("node1"), cfg); err == nil {
 				t.Errorf("%+v is accepted", cfg)
 			}

@@ -88,7 +88,7 @@ func (c *change) countKey(key []byte, sign int64) {
 	node, _, _ := bytes.Cut(key, []byte{0})
 	c.keys += int(sign)
 	c.keysSize += sign * keyCost(key)
-	c.shares.add(keyShare, string(node), share{bytes: sign * keyCost(key)})
+	c.shares.add(keyShare, string(node), sign*keyCost(key))
 }
 
 func (c *change) readKey(node, key string) (keyEntry, error) {
@@ -191,7 +191,7 @@ func (c *change) admitKey(node string, keys putKeys) error {
 		return nil
 	}
 	size := keyCost(entryKey(node, keys.scope+keys.key))
-	return checkShare(fullOfKeys, c.share(keyShare, node).bytes, size, c.keysSize, c.o.cfg.maxKeyBytes)
+	return checkShare(fullOfKeys, c.share(keyShare, node), size, c.keysSize, c.o.cfg.maxKeyBytes)
 }
 
 func (c *change) rememberKey(id ID, keys putKeys) {

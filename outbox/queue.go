@@ -40,6 +40,7 @@ type queue struct {
 	handling      running
 	paused        headPause
 	unanswered    unanswered
+	saveUpTo      uint64 // set by Open to the last message in this node's own queue; see saveUnanswered
 
 	linkState // not guarded by Outbox.mu
 }

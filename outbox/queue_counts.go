@@ -27,7 +27,7 @@ func (c *change) countDelayed(node string, record []byte, sign int64) {
 	c.delayed += uint64(sign)
 	c.used += size
 	c.unqueued.add(node, unqueuedCount{delayed: sign})
-	c.shares.add(delayedShare, node, share{bytes: size})
+	c.shares.add(delayedShare, node, size)
 }
 
 func (c *change) countDead(node string, delta int64) {
@@ -35,9 +35,11 @@ func (c *change) countDead(node string, delta int64) {
 	c.unqueued.add(node, unqueuedCount{dead: delta})
 }
 
-// countDeadBytes adds a value of bucketDeadLetters to the totals if sign is 1, and subtracts it if sign is -1.
+// countDeadBytes adds a value of bucketDeadLetters to the totals if sign is 1, and subtracts it if sign is -1. Only the
+// original record counts toward Config.MaxBytes, so a backlog that fails takes no more space from other receivers.
 func (c *change) countDeadBytes(node string, letter []byte, sign int64) {
-	size := sign * store.Cost(len(letter))
-	c.deadSize += size
-	c.shares.add(deadShare, node, share{bytes: size})
+	used := sign * store.Cost(recordSizeIn(letter))
+	c.deadUsed += used
+	c.deadSize += sign * store.Cost(len(letter))
+	c.shares.add(deadShare, node, used)
 }

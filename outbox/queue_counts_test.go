@@ -15,9 +15,9 @@ func checkUnqueuedCounts(t testing.TB, o *Outbox) {
 	if delayed != o.delayed || dead != o.dead {
 		t.Errorf("the outbox has %d delayed jobs and %d dead letters, but its receivers have %+v", o.delayed, o.dead, o.unqueued)
 	}
-	for kind, total := range map[shareKind]int64{keyShare: o.keysSize, deadShare: o.deadSize, resultShare: o.resultsSize} {
+	for kind, total := range map[shareKind]int64{keyShare: o.keysSize, deadShare: o.deadUsed, unreadShare: o.unreadSize, evictableShare: o.resultsSize - o.unreadSize} {
 		for _, s := range o.shares[kind] {
-			total -= s.bytes
+			total -= s
 		}
 		if total != 0 {
 			t.Errorf("the shares of kind %d differ from their total by %d bytes", kind, total)

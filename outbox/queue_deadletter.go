@@ -70,6 +70,15 @@ func decodeDeadLetter(id ID, value []byte) (deadLetter, error) {
 	return a, nil
 }
 
+// recordSizeIn returns the size of the original record in an encoded dead letter, without verifying it.
+func recordSizeIn(letter []byte) int {
+	if len(letter) < deadLetterHeader {
+		return len(letter)
+	}
+	text := int(binary.BigEndian.Uint16(letter[deadLetterHeader-2:]))
+	return max(len(letter)-deadLetterHeader-text, 0)
+}
+
 func (c *change) makeDeadLetter(s stored, reason Reason, text string) {
 	a := readAssignment(c.tx, s.ID)
 	kept := assignment{crashes: a.crashes}
@@ -113,10 +122,10 @@ func (c *change) failuresOf(seqID ID) uint32 {
 	return readAssignment(c.tx, seqID).failures
 }
 
-// storeDeadLetter writes a dead letter, and evicts others if they exceed Config.MaxDeadBytes. It returns the ID under
-// which the letter is stored, which is id unless that is already taken.
+// storeDeadLetter writes a dead letter. It returns the ID under which the letter is stored, which is id unless that is
+// already taken.
 func (c *change) storeDeadLetter(id ID, a deadLetter) ID {
-	o, dead, order := c.o, c.tx.Bucket(bucketDeadLetters), c.tx.Bucket(bucketOrder)
+	dead, order := c.tx.Bucket(bucketDeadLetters), c.tx.Bucket(bucketOrder)
 	number := order.NextSequence()
 	for n := uint64(1); dead.Get(idKey(id)) != nil; n++ {
 		id.Seq = number<<32 + n // a damaged key collides with an existing dead letter
@@ -126,20 +135,6 @@ func (c *change) storeDeadLetter(id ID, a deadLetter) ID {
 	dead.Put(idKey(id), v)
 	order.Put(store.SeqKey(number), idKey(id))
 	c.countDeadBytes(id.Node, v, 1)
-	for c.deadSize > o.cfg.MaxDeadBytes {
-		k, v := c.nextToEvict(deadShare, order, func(_, v []byte) []byte { return nodeOfKey(v) })
-		if k == nil {
-			break
-		}
-		seqID, _ := parseIDKey(v)
-		letter, _, _ := findDeadLetter(c.tx, seqID)
-		oldest := o.deadLetterEntry(c.tx, seqID, &letter)
-		c.rekey(seqID, letter.value, 0)
-		c.dropDeadLetter(seqID, k)
-		c.dropped(seqID, &oldest)
-		c.count(&o.stats.Dropped, 1)
-		c.log(o.quiet.Error, "dead letter evicted to make space for newer ones", slog.String("id", oldest.ID.String()))
-	}
 	return id
 }
 

@@ -70,6 +70,7 @@ func (o *Outbox) sweep() {
 	offset := time.Now().UnixMilli() - int64(o.clock.now())
 	for {
 		if time.Since(lastCleanup) >= clockCheckInterval {
+			o.commitReads(1)
 			o.forgetOldResults()
 			o.forgetExpiredKeys()
 			lastCleanup = time.Now()

@@ -1,12 +1,5 @@
 package outbox
 
-import (
-	"encoding/binary"
-
-	"github.com/parley-mesh/parley/outbox/internal/kv"
-	"github.com/parley-mesh/parley/outbox/internal/store"
-)
-
 // This file divides the outbox's limits among its receivers, so that one receiver cannot exhaust them for the others.
 
 // maxShareRatio is how many bytes of a limit a receiver may use for each byte that stays free. One receiver can therefore
@@ -32,78 +25,77 @@ const (
 	delayedShare shareKind = iota
 	keyShare
 	deadShare
-	resultShare
+	unreadShare    // results that have not been read
+	evictableShare // all other records of finished jobs
 	shareKinds
 )
 
-type share struct {
-	bytes   int64
-	evicted uint64 // the receiver has no entries before this position in the index; see nextToEvict
-}
+// shares holds the bytes that each receiver uses.
+type shares [shareKinds]map[string]int64
 
-type shares [shareKinds]map[string]share
-
-func (s *shares) add(kind shareKind, node string, delta share) {
+func (s *shares) add(kind shareKind, node string, delta int64) {
 	if s[kind] == nil {
-		s[kind] = make(map[string]share)
+		s[kind] = make(map[string]int64)
 	}
-	s[kind][node] = s[kind][node].plus(delta)
-}
-
-func (s share) plus(delta share) share {
-	return share{bytes: s.bytes + delta.bytes, evicted: max(s.evicted, delta.evicted)}
+	s[kind][node] += delta
 }
 
 func (s *shares) merge(deltas *shares) {
 	for kind := range shareKinds {
 		for node, delta := range deltas[kind] {
 			s.add(kind, node, delta)
-			if s[kind][node].bytes == 0 {
+			if s[kind][node] == 0 {
 				delete(s[kind], node)
 			}
 		}
 	}
 }
 
-func (c *change) share(kind shareKind, node string) share {
-	return c.o.shares[kind][node].plus(c.shares[kind][node]) // no lock is needed, because only this goroutine writes shares
+func (c *change) share(kind shareKind, node string) int64 {
+	return c.o.shares[kind][node] + c.shares[kind][node] // no lock is needed, because only this goroutine writes shares
+}
+
+func (c *change) largestShare(kind shareKind) (largest string) {
+	var most int64
+	for _, nodes := range []map[string]int64{c.o.shares[kind], c.shares[kind]} {
+		for node := range nodes {
+			if size := c.share(kind, node); size > most {
+				largest, most = node, size
+			}
+		}
+	}
+	return largest
 }
 
 func (c *change) admitMessage(node string, size int64) error {
-	own := c.share(delayedShare, node).bytes
+	own := c.share(delayedShare, node) + c.share(deadShare, node)
 	if st := c.state(node); st != nil {
 		own += int64(st.bytes)
 	}
-	return checkShare(fullOfMessages, own, size, c.used, c.o.cfg.MaxBytes)
+	return checkShare(fullOfMessages, own, size, c.used+c.deadUsed, c.o.cfg.MaxBytes)
 }
 
 // mayReserveLocked applies the check of admitMessage early, before an op is queued. That bounds the memory of queued
 // ops, and prevents a receiver at its limit from reserving the other receivers' space.
 func (o *Outbox) mayReserveLocked(node string, size int64) error {
-	own := o.shares[delayedShare][node].bytes
+	own := o.shares[delayedShare][node] + o.shares[deadShare][node]
 	if q := o.queues[node]; q != nil {
 		own += int64(q.state.bytes)
 	}
-	return checkShare(fullOfMessages, own, size, o.used+o.reserved, o.cfg.MaxBytes)
+	return checkShare(fullOfMessages, own, size, o.used+o.deadUsed+o.reserved, o.cfg.MaxBytes)
 }
 
-// nextToEvict returns the oldest entry of the receiver with the largest share, or nil if index is empty. The keys of index
-// begin with an ascending 64-bit position, and nodeOf returns the receiver of an entry.
-func (c *change) nextToEvict(kind shareKind, index kv.Bucket, nodeOf func(k, v []byte) []byte) (k, v []byte) {
-	var largest string
-	var most share
-	for _, nodes := range []map[string]share{c.o.shares[kind], c.shares[kind]} {
-		for node := range nodes {
-			if s := c.share(kind, node); s.bytes > most.bytes {
-				largest, most = node, s
-			}
-		}
+// admitResult returns a *FullError if the unread results of node have used up its share. It ignores the size of the
+// next result, which Put cannot know, so that Put refuses jobs whenever their results would have to wait.
+func (c *change) admitResult(node string) error {
+	return checkShare(fullOfResults, c.share(unreadShare, node), 1, c.unreadSize, c.o.cfg.MaxResultBytes)
+}
+
+// admitResultOf applies admitResult to the result of a handled message, unless the message has been removed. After an
+// error, the message stays queued and its receiver keeps the result, as on a full disk.
+func (c *change) admitResultOf(seqID ID) error {
+	if err := c.admitResult(seqID.Node); err != nil && queued(c.tx, seqID).value != nil {
+		return err
 	}
-	for k, v := range index.Pairs(store.SeqKey(most.evicted)) {
-		if len(k) >= 8 && string(nodeOf(k, v)) == largest {
-			c.shares.add(kind, largest, share{evicted: binary.BigEndian.Uint64(k)})
-			return k, v
-		}
-	}
-	return index.First() // the index is damaged
+	return nil
 }

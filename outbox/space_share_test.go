@@ -67,78 +67,83 @@ func TestMessageThatFitsAnEmptyOutboxIsAccepted(t *testing.T) {
 	put(t, o, "node2", strings.Repeat("x", 1000-overhead), Options{Key: "key"})
 }
 
-func TestDeadLettersOfTheLargestReceiverAreEvicted(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		node, dir, cfg := newNetwork().node("node1"), t.TempDir(), Config{noSync: true, MaxDeadBytes: 10_000}
-		o := node.open(t, dir, cfg)
-		expire := func(node string, count int) (ids []ID) {
-			for range count {
-				ids = append(ids, put(t, o, node, strings.Repeat("x", 800), Options{TTL: time.Millisecond}))
-				time.Sleep(time.Second)
-			}
-			return ids
+// fillWithDeadLetters stores messages for node that expire, until Put refuses one.
+func fillWithDeadLetters(t *testing.T, o *Outbox, node string) (letters []ID) {
+	t.Helper()
+	for range 1000 {
+		id, err := o.Put(t.Context(), node, "topic", make([]byte, 100), Options{TTL: time.Second})
+		if err != nil {
+			wantFull(t, err, fullOfMessages)
+			return letters
 		}
-		wantKept := func(ids []ID, last int) {
-			t.Helper()
-			for i, id := range ids {
-				if _, err := o.Show(id); (err == nil) != (i >= len(ids)-last) {
-					t.Errorf("dead letter %d of %d for %s: Show = %v, want only the last %d kept", i+1, len(ids), id.Node, err, last)
-				}
-			}
-		}
-		payments, images := expire("payments", 2), expire("images", 20)
-		o.Close()
-		o = node.open(t, dir, cfg)
-		images = append(images, expire("images", 20)...)
-		wantKept(payments, 2)
-		wantKept(images, 8)
-
-		payments = append(payments, expire("payments", 20)...)
-		wantKept(payments, 5)
-		wantKept(images, 5)
-	})
+		letters = append(letters, id)
+		time.Sleep(2 * time.Second)
+	}
+	t.Fatal("dead letters do not count toward the limit")
+	return nil
 }
 
-func TestRetriedDeadLettersLeaveSpace(t *testing.T) {
+func wantFull(t *testing.T, err error, what string) {
+	t.Helper()
+	if full, ok := errors.AsType[*FullError](err); !ok || full.What != what {
+		t.Fatalf("got %v, want a FullError for %s", err, what)
+	}
+}
+
+func TestDeadLettersUseTheShareOfTheirReceiver(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		o := newNetwork().node("node1").open(t, t.TempDir(), Config{noSync: true, MaxBytes: 10_000})
-		var letters []ID
-		for range 40 {
-			letters = append(letters, put(t, o, "images", strings.Repeat("x", 200), Options{TTL: time.Second}))
-			time.Sleep(2 * time.Second)
-		}
-		var err error
+		letters := fillWithDeadLetters(t, o, "images")
 		for _, id := range letters {
-			_, err = o.Retry(t.Context(), id)
+			wantJob(t, o, id, JobFailed)
 		}
-		if !errors.As(err, new(*FullError)) {
-			t.Errorf("last Retry = %v, want a FullError", err)
+		put(t, o, "payments", strings.Repeat("x", 200))
+		for _, id := range letters[:3] {
+			remove(t, o, id)
 		}
-		put(t, o, "payments", strings.Repeat("x", 900))
+		put(t, o, "images", "x")
 	})
 }
 
-func TestResultsOfTheLargestReceiverAreEvicted(t *testing.T) {
-	t.Parallel()
-	o := newNetwork().node("node1").open(t, t.TempDir(), Config{noSync: true, MaxResultBytes: 10_000})
-	finish := func(node string, seq uint64) ID {
-		id := ID{node, firstJobID + seq}
-		err := o.do(t.Context(), func(c *change) error {
-			c.storeResult(id, jobResult{wantsResult: true, hasResult: true, body: make([]byte, 800)})
-			return nil
-		})
-		if err != nil {
-			t.Fatal(err)
+func TestFailedBacklogLeavesSpaceForOthers(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		o := newNetwork().node("node1").open(t, t.TempDir(), Config{noSync: true, MaxBytes: 10_000})
+		_ = putUntilFull(t, o, "images", Options{TTL: time.Second})
+		before := o.Stats()
+		time.Sleep(2 * time.Second)
+		if s := o.Stats(); s.Dead != before.Pending || s.DeadBytes != before.PendingBytes {
+			t.Errorf("stats = %+v, want %d dead letters of %d bytes", s, before.Pending, before.PendingBytes)
 		}
-		return id
-	}
-	payment, images := finish("payments", 0), []ID(nil)
-	for seq := range uint64(30) {
-		images = append(images, finish("images", seq))
-	}
-	for id, isKept := range map[ID]bool{payment: true, images[20]: false, images[21]: true} {
-		if _, err := o.Job(id); (err == nil) != isKept {
-			t.Errorf("Job(%v) = %v, want kept = %v", id, err, isKept)
+		put(t, o, "payments", strings.Repeat("x", 800))
+	})
+}
+
+func TestOutboxAboveItsLimitsOpensWhole(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w, dir := newNetwork(), t.TempDir()
+		o := w.node("node1").open(t, dir, Config{noSync: true, MaxBytes: 10_000})
+		w.node("node2").inbox(t, "", echo)
+		results := putForResults(t, o, "node2", 10)
+		flush(t, o)
+		letters := fillWithDeadLetters(t, o, "images")
+		o.Close()
+
+		o = w.node("node1").open(t, dir, Config{noSync: true, MaxBytes: 2000, MaxResultBytes: 2000})
+		_, err := o.Put(t.Context(), "images", "topic", nil, Options{})
+		wantFull(t, err, fullOfMessages)
+		w.node("images").inbox(t, "", echo)
+		for _, id := range letters {
+			if _, err := o.Retry(t.Context(), id); err != nil {
+				t.Fatal(err)
+			}
 		}
-	}
+		flush(t, o)
+		if s := o.Stats(); s.Delivered != uint64(len(letters)) {
+			t.Errorf("stats = %+v, want %d delivered", s, len(letters))
+		}
+		_, err = o.Put(t.Context(), "node2", "topic", nil, Options{Result: true})
+		wantFull(t, err, fullOfResults)
+		wantResults(t, o, results)
+		putForResults(t, o, "node2", 1)
+	})
 }

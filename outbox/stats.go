@@ -13,7 +13,7 @@ import (
 // Stats is a snapshot of an Outbox's state and counters. Counters start at zero on Open.
 type Stats struct {
 	Pending, PendingBytes uint64 // queued messages; the size of queued and delayed messages, as counted toward Config.MaxBytes
-	Dead, DeadBytes       uint64 // dead letters, and their size as counted toward Config.MaxDeadBytes
+	Dead, DeadBytes       uint64 // dead letters, and their size as counted toward Config.MaxBytes
 	Receivers             uint64 // nodes and groups with queued messages
 	Keys                  uint64 // idempotency keys that are remembered
 
@@ -26,7 +26,6 @@ type Stats struct {
 	Damaged                uint64 // damaged items found on disk; records became dead letters
 	Vanished               uint64 // records lost to damage
 	Salvaged               uint64 // damaged files replaced by their readable part
-	Dropped                uint64 // dead letters evicted by newer ones
 	Removed, Retried       uint64 // messages affected by Remove and Retry
 	Missed                 uint64 // messages that an inbox acknowledged and then lost; a loss that spans a sender restart counts as 1
 	Diverged               uint64 // streams restarted because this file was restored from an older copy
@@ -34,7 +33,6 @@ type Stats struct {
 
 	Delayed              uint64 // messages scheduled for later; not included in Pending
 	Results, ResultBytes uint64 // retained finished jobs, with or without a result, and their size as counted toward Config.MaxResultBytes
-	ResultsDropped       uint64 // results evicted by newer ones before Config.KeepResults elapsed
 
 	// Disabled explains why the Outbox rejects all calls and includes the file's path. Remedy tells the
 	// operator how to fix it. Disabled is empty unless the file is unusable, or was replaced or truncated
@@ -75,7 +73,7 @@ func (o *Outbox) Stats() Stats {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	s.Pending, s.PendingBytes = o.pending, uint64(o.used)
-	s.Dead, s.DeadBytes = o.dead, uint64(o.deadSize)
+	s.Dead, s.DeadBytes = o.dead, uint64(o.deadUsed)
 	s.Delayed, s.Results, s.ResultBytes = o.delayed, o.results, uint64(o.resultsSize)
 	s.Keys = uint64(o.keys)
 	for _, q := range o.queues {
@@ -120,17 +118,15 @@ func (o *Outbox) Oldest() (put time.Time, err error) {
 
 func (a outboxAPI) Dir() string { return a.o.dir }
 
-// Usage returns the limits at which the Outbox rejects messages, or drops dead letters or results, with their
-// current usage.
+// Usage returns the limits at which the Outbox rejects messages, with their current usage.
 func (a outboxAPI) Usage() []meter.Limit {
 	o := a.o
 	s := o.Stats()
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	return []meter.Limit{
-		meter.Bytes("outbox_bytes", int64(s.PendingBytes), o.cfg.MaxBytes, "Config.Outbox.MaxBytes"),
-		meter.Bytes("dead_letter_bytes", int64(s.DeadBytes), o.cfg.MaxDeadBytes, "Config.Outbox.MaxDeadBytes"),
-		meter.Bytes("result_bytes", int64(s.ResultBytes), o.cfg.MaxResultBytes, "Config.Outbox.MaxResultBytes"),
+		meter.Bytes("outbox_bytes", o.used+o.deadUsed, o.cfg.MaxBytes, "Config.Outbox.MaxBytes"),
+		meter.Bytes("result_bytes", o.unreadSize, o.cfg.MaxResultBytes, "Config.Outbox.MaxResultBytes"),
 		meter.Bytes("idempotency_key_bytes", o.keysSize, o.cfg.maxKeyBytes, "Config.Outbox.MaxBytes"),
 		meter.Count("outbox_receivers", int(s.Receivers), maxReceivers, ""),
 	}

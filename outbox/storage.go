@@ -100,8 +100,8 @@ func (o *Outbox) closeStorage() error {
 		o.replicated.Close() // no final commit, which could block until the journal notices that it has no majority
 		return nil
 	}
-	// This empty commit saves the clock. If it fails, the next Open uses the value from the previous commit.
-	err := o.commitOnce(nil, false)
+	// This commit also saves the clock. If it fails, the next Open uses the value from the previous commit.
+	err := o.commitOnce([]*op{{apply: (*change).forgetUnanswered}}, false)
 	if isDisabled(err) {
 		store.LogWriteError(o.log.Error, o.quiet, err)
 	} else if o.tombstones > 0 || o.pending == 0 && o.oversized() {

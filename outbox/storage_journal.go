@@ -105,6 +105,7 @@ func (o *Outbox) commitReplicated(ops []*op) {
 	for len(ops) > 0 {
 		part := ops
 		err := o.commit(func(c *change) error {
+			c.saveReads()
 			for i, p := range ops {
 				if c.isLarge() {
 					part = ops[:i]

@@ -2,17 +2,13 @@ package status_test
 
 import (
 	"context"
-	"fmt"
 	"log/slog"
-	"strings"
-	"sync"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/parley-mesh/parley"
-	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/monitor/replication"
 	"github.com/parley-mesh/parley/internal/wiring"
@@ -94,66 +90,4 @@ func TestWorkerTrustsThePeersOfItsListedServers(t *testing.T) {
 			t.Errorf("a job from the replaced server is %s, want waiting", state)
 		}
 	})
-}
-
-type logBuffer struct {
-	mu   sync.Mutex
-	text strings.Builder
-}
-
-func (b *logBuffer) Write(p []byte) (int, error) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return b.text.Write(p)
-}
-
-func (b *logBuffer) count(text string) int {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return strings.Count(b.text.String(), text)
-}
-
-func TestLocalGroupJobsAreLogged(t *testing.T) {
-	for name, c := range map[string]struct {
-		to, outboxAt, remedy string
-		isAdvertised, isLeaf bool
-		otherServices        int // number of extra services, which crowd the outbox's advertisement out of the gossip metadata
-		want                 int
-	}{
-		"no shared outbox":    {to: "@workers"},
-		"message for a node":  {to: "host", isAdvertised: true},
-		"no flag":             {to: "@workers", isAdvertised: true, remedy: "--outbox-at as host", want: 2},
-		"leaf without a flag": {to: "@workers", isAdvertised: true, isLeaf: true, otherServices: 20, remedy: "--outbox-at as host", want: 2},
-		"embedded worker":     {to: "@workers", outboxAt: "host", remedy: "package client", want: 2},
-	} {
-		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
-				nodes, log := parleytest.NewSecured(t), new(logBuffer)
-				hostCfg := parley.Config{Name: "host", Logger: silent}
-				friend.Of(&hostCfg.Cluster).NoPrefetch = true
-				host := nodes.Start(hostCfg)
-				for i := range c.otherServices {
-					must(t, host.Cluster.Advertise(fmt.Sprint("service", i), ":80"))
-				}
-				if c.isAdvertised {
-					must(t, host.Cluster.Advertise(replication.Service, ":7946"))
-				}
-				cfg := parley.Config{Name: "web", DataDir: t.TempDir(), Logger: slog.New(slog.NewTextHandler(log, nil))}
-				cfg.Inbox.OutboxAt = c.outboxAt
-				if c.isLeaf {
-					cfg.Cluster.Leaf = cluster.LeafAlways
-				}
-				friend.Of(&cfg.Cluster).NoPrefetch, cfg.Cluster.LeavesOnDemand = true, true
-				web := nodes.Start(cfg)
-				for range 10 {
-					_, err := web.Outbox.Put(t.Context(), c.to, "job", nil, outbox.Options{})
-					must(t, err)
-					time.Sleep(10 * time.Second)
-				}
-				if n := log.count("the cluster has a shared outbox"); n != c.want || log.count(c.remedy) < n {
-					t.Errorf("got %d warnings, want %d with %q", n, c.want, c.remedy)
-				}
-			})
-		})
-	}
 }

@@ -167,7 +167,7 @@ func FuzzReport(f *testing.F) {
 	fuzzing.Add(f, []byte(`{"membership":{"alive":["a"],"missing":[{"name":"c","since":"2026-01-02T03:04:05Z"}]},"stores":[{"name":"outbox","damaged_files":["/a"]}]}`))
 	fuzzing.Add(f, []byte(`{"backlog":{"groups":[{"group":"@w","waiting":1,"oldest_seconds":1.5}],"incomplete":"why"}}`))
 	fuzzing.Add(f, []byte(`{"backlog":{"outbox_at":"a,b,c"},"replication":{"leader":"a","servers":[{"name":"a","state":"lagging","lag":2}]}}`))
-	fuzzing.Add(f, []byte(`{"outbox_usage":{"stores_locally":true,"groups":["@w"],"denials":[{"server":"a","kinds":"outbox","topic":"t"}]}}`))
+	fuzzing.Add(f, []byte(`{"outbox_usage":{"groups":["@w"],"denials":[{"server":"a","kinds":"outbox","topic":"t"}]}}`))
 	fuzzing.Add(f, []byte(`{"activity":{"loads":{"@w":{"slots":2,"rate":0.5,"trouble":"frozen"}},"history":{"@w":[1,2]}}}`))
 	fuzzing.Add(f, []byte(`null`))
 	f.Fuzz(func(t *testing.T, b []byte) {

@@ -7,9 +7,9 @@ import (
 	"testing"
 )
 
-func TestMissingOutboxFlagIsReported(t *testing.T) {
+func TestMissingOutboxFlagIsRefused(t *testing.T) {
 	h := newHost(t)
-	host := h.runs("store", "init", "--outbox-at", "store", "store")
+	h.runs("store", "init", "--outbox-at", "store", "store")
 	invite := func(name string, flags ...string) string {
 		t.Helper()
 		r := h.do(append([]string{"ca", "invite", name}, flags...)...)
@@ -22,14 +22,16 @@ func TestMissingOutboxFlagIsReported(t *testing.T) {
 	web := h.runs("web", "agent", "--join", invitation)
 	invite("second", "--agent", "web")
 
-	h.must("send", "--agent", "web", "--outbox", "@workers", "local")
-	web.awaitStderr("the same --outbox-at as store")
-	h.awaitFinding("store", "shared_outbox", "stores group jobs locally")
-
-	web.stop()
-	web = h.runs("web", "agent", "--join", invitation, "--outbox-at", "store")
-	h.must("send", "--agent", "web", "--outbox", "@workers", "shared")
-	if out := h.do("doctor", "--agent", "store").out; strings.Contains(out+web.Err()+host.Err(), "group job was stored") || strings.Contains(out, "jobs locally") {
-		t.Errorf("the warning remains with the flag set:\n%s%s", out, web.Err())
+	r := h.do("send", "--agent", "web", "--outbox", "@workers", "lost")
+	if r.code != 1 || !strings.Contains(r.err, "the same --outbox-at as store, or with --outbox-at :local") {
+		t.Errorf("got exit code %d and %q, want 1 and the remedy", r.code, r.err)
+	}
+	for _, outboxAt := range []string{":local", "store"} {
+		web.stop()
+		web = h.runs("web", "agent", "--join", invitation, "--outbox-at", outboxAt)
+		h.must("send", "--agent", "web", "--outbox", "@workers", outboxAt)
+	}
+	if out := h.do("outbox", "ls", "--agent", "store", "--json").out; strings.Count(out, "\n") != 1 {
+		t.Errorf("the shared outbox lists %q, want only the second job", out)
 	}
 }

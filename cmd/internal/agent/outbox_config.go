@@ -21,6 +21,8 @@ func (cfg Config) checkOutboxAt() error {
 	name, dataDir := cfg.Cluster.Name, cfg.Cluster.DataDir
 	isListed, dir := slices.Contains(servers, name), SharedOutboxDir(dataDir)
 	switch {
+	case replication.HasLocal(cfg.OutboxAt) && len(servers) > 0:
+		return fmt.Errorf("--outbox-at takes either %s or the names of nodes", replication.Local)
 	case dataDir == "" && isListed:
 		return fmt.Errorf("--outbox-at %s makes this agent a host of the shared outbox, which requires --data-dir", cfg.OutboxAt)
 	case dataDir == "":
@@ -38,7 +40,7 @@ func (cfg Config) checkOutboxAt() error {
 func checkServerNames(servers []string) error {
 	for i, name := range servers {
 		if err := codec.ValidName(name); err != nil {
-			return fmt.Errorf("--outbox-at takes the names of nodes, separated by commas: %v", err)
+			return fmt.Errorf("--outbox-at takes the names of nodes, separated by commas, or %s: %v", replication.Local, err)
 		}
 		if i > 0 && name == servers[i-1] {
 			return fmt.Errorf("--outbox-at lists %s twice", name)

@@ -8,6 +8,8 @@ import (
 	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/friend"
+	"github.com/parley-mesh/parley/internal/monitor/replication"
 	"github.com/parley-mesh/parley/internal/text/display"
 	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/outbox"
@@ -43,7 +45,7 @@ func boxFault(ctx context.Context, what, id string, err error) *api.Fault {
 func (d diskOutbox) messageFault(ctx context.Context, what string, id outbox.ID, err error) *api.Fault {
 	what = id.String() + " " + what
 	if errors.Is(err, outbox.ErrNotFound) {
-		switch job, unknown := d.box.Job(id); {
+		switch job, unknown := friend.Of(d.box).PeekJob(id); {
 		case unknown != nil:
 		case job.State == outbox.JobDone, job.State == outbox.JobCancelled:
 			reason := fmt.Sprintf("%s: the message no longer exists, because it is %s", what, job.State)
@@ -64,6 +66,7 @@ func explainBox(ctx context.Context, id string, err error) (code api.Code, why s
 		damaged *outbox.DamagedError
 		store   *outbox.StoreError
 
+		local    *wiring.LocalJobError
 		draining *wiring.DrainingError
 		disabled interface{ Remedy() string }
 	)
@@ -85,10 +88,11 @@ func explainBox(ctx context.Context, id string, err error) (code api.Code, why s
 	case errors.As(err, &reused):
 		code, why, next = api.CodeKeyReused, reused.Error(), api.Advise("use a unique key for each message")
 	case errors.As(err, &full):
-		code, why, next = api.CodeBusy, full.Error(), api.Advise("wait for messages to be delivered, or list them with %s and remove some with %s", api.Command("outbox ls"), api.Command("outbox rm"))
-		if full.What == "keys" {
-			next = api.Advise("try again when older keys have expired, or send without %s", api.OptionKey)
-		}
+		code, why, next = api.CodeBusy, full.Error(), adviseOnFull(full)
+	case errors.As(err, &local) && local.Servers == "":
+		code, why, next = api.CodeUnreachable, local.Reason(), api.Advise("check its seeds with %s, or restart it with --outbox-at %s to store group jobs on its disk", api.Command("info"), replication.Local)
+	case errors.As(err, &local):
+		code, why, next = api.CodeNoOutbox, local.Reason(), api.Advise("restart it with the same --outbox-at as %s, or with --outbox-at %s to store group jobs on its disk", local.Servers, replication.Local)
 	case errors.Is(err, outbox.ErrDiskFull):
 		code, why, next = api.CodeDiskFull, "the disk is full"+atPath(err), api.Advise("free some disk space and try again (messages that are already stored are safe)")
 	case errors.As(err, &draining):
@@ -111,6 +115,16 @@ func explainBox(ctx context.Context, id string, err error) (code api.Code, why s
 		code, why, next = api.CodeCanceled, "interrupted", api.Advise("retry if it is still needed")
 	}
 	return code, why, next
+}
+
+func adviseOnFull(full *outbox.FullError) api.Advice {
+	switch full.What {
+	case "keys":
+		return api.Advise("try again when older keys have expired, or send without %s", api.OptionKey)
+	case "results":
+		return api.Advise("fetch them with %s, shorten the --keep-results of the outbox's agent, or send without %s", api.Command("outbox result"), api.OptionResult)
+	}
+	return api.Advise("wait for messages to be delivered, or list them and the dead letters with %s and remove some with %s", api.Command("outbox ls"), api.Command("outbox rm"))
 }
 
 func atPath(err error) string {

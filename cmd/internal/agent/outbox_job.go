@@ -17,7 +17,7 @@ func (d diskOutbox) Job(ctx context.Context, call api.JobCall) (api.Job, error) 
 	if err != nil {
 		return api.Job{}, err
 	}
-	job, err := d.box.Job(id)
+	job, err := friend.Of(d.box).PeekJob(id)
 	what := "reading"
 	switch {
 	case err != nil:
@@ -33,6 +33,9 @@ func (d diskOutbox) Job(ctx context.Context, call api.JobCall) (api.Job, error) 
 	}
 	if err != nil {
 		return api.Job{}, d.jobFault(ctx, id, what, err)
+	}
+	if call.ReadsResult {
+		friend.Of(d.box).NoteRead(&job)
 	}
 	return d.describeJob(&job), nil
 }
@@ -50,12 +53,12 @@ func parseJobID(text string) (outbox.ID, error) {
 func (d diskOutbox) cancelJob(ctx context.Context, id outbox.ID) (outbox.Job, error) {
 	removed, err := d.box.Remove(ctx, id)
 	if errors.Is(err, outbox.ErrNotFound) { // the job has already finished
-		return d.box.Job(id)
+		return friend.Of(d.box).PeekJob(id)
 	}
 	if err != nil {
 		return outbox.Job{}, err
 	}
-	if job, err := d.box.Job(id); err == nil && job.State == outbox.JobCancelled {
+	if job, err := friend.Of(d.box).PeekJob(id); err == nil && job.State == outbox.JobCancelled {
 		return job, nil
 	}
 	return outbox.Job{Entry: removed, State: outbox.JobCancelled}, nil // the outbox had no space to record the result
@@ -64,12 +67,12 @@ func (d diskOutbox) cancelJob(ctx context.Context, id outbox.ID) (outbox.Job, er
 func (d diskOutbox) retryJob(ctx context.Context, id outbox.ID) (outbox.Job, error) {
 	now, err := friend.Of(d.box).RetryWithUniqueID(ctx, id)
 	if err == nil {
-		return d.box.Job(now)
+		return friend.Of(d.box).PeekJob(now)
 	}
 	if !errors.Is(err, outbox.ErrNotFound) {
 		return outbox.Job{}, err
 	}
-	job, err := d.box.Job(id)
+	job, err := friend.Of(d.box).PeekJob(id)
 	if err != nil || !(api.Job{State: string(job.State)}).HasFinished() { // another caller has already retried the job
 		return job, err
 	}
@@ -82,13 +85,13 @@ func (d diskOutbox) awaitJob(ctx context.Context, id outbox.ID) (outbox.Job, err
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(d.agent.ctx, cancel)()
-	job, err := d.box.Wait(ctx, id)
+	job, err := friend.Of(d.box).AwaitJob(ctx, id)
 	switch {
 	case err == nil:
 	case d.agent.ctx.Err() != nil:
 		err = outbox.ErrClosed
 	case ctx.Err() == context.DeadlineExceeded:
-		return d.box.Job(id)
+		return friend.Of(d.box).PeekJob(id)
 	}
 	return job, err
 }
@@ -109,7 +112,7 @@ func (a *Agent) unknownJob(id outbox.ID) *api.Fault {
 	if protocol.IsSharedJob(id.Seq) {
 		check = "check the ID"
 	}
-	next := api.Advise("%s. A finished job expires after that agent's --keep-results period, or earlier if newer results exceed 256 MiB or the outbox was restored or damaged", check)
+	next := api.Advise("%s. A finished job expires after that agent's --keep-results period, or earlier if the outbox was restored or damaged, or is short of space and has no unread result for the job", check)
 	return api.Explain(api.CodeNoMessage, "", reason, next, outbox.ErrNotFound)
 }
 

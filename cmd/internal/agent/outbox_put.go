@@ -30,6 +30,11 @@ func (a *Agent) OutboxPut(ctx context.Context, to api.SendOptions, body []byte, 
 	if !isGroup {
 		return a.putForNode(ctx, to, body, extra)
 	}
+	if a.sharedOutbox == nil && friend.Of(a.parts.Outbox).CheckGroupPut != nil {
+		if err := a.AwaitJoin(ctx); err != nil { // the check needs the member list
+			return api.Stored{}, err
+		}
+	}
 	check := a.topicChecks.start(groupTopic{to.Node, to.Topic})
 	id, err := store.Put(ctx, sharedoutbox.MessageOf(to), body, extra)
 	if err != nil {

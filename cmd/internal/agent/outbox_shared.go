@@ -67,11 +67,8 @@ func (a *Agent) openOutboxes() (err error) {
 	servers := replication.Servers(a.cfg.OutboxAt)
 	isListed := slices.Contains(servers, a.Cluster.Name())
 	if len(servers) == 0 {
+		a.cfg.OutboxAt = "" // the node has applied replication.Local, and the agent needs only the servers
 		return nil
-	}
-	if a.parts.Outbox != nil {
-		// Disable the warning about group jobs in the local outbox, which now gets only repeats of earlier ones.
-		friend.Of(a.parts.Outbox).OnGroupPut = nil
 	}
 	if isListed {
 		a.advertiseOutbox()
@@ -95,7 +92,7 @@ func (a *Agent) openOutboxes() (err error) {
 func (a *Agent) advertiseOutbox() {
 	_, port, _ := net.SplitHostPort(a.Cluster.Addr())
 	if err := a.Cluster.Advertise(replication.Service, ":"+port); err != nil {
-		a.log.Warn("cannot advertise the shared outbox, so agents that lack --outbox-at will not warn about it", "err", err)
+		a.log.Warn("cannot advertise the shared outbox, so agents that lack --outbox-at will store group jobs locally", "err", err)
 	}
 }
 

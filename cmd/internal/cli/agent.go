@@ -139,9 +139,9 @@ func (o *agentOptions) Flags(f *command.Flags) {
 		Source(&o.retryForFrom).Heading("Messages")
 	f.Duration(&o.groupRetryFor, "group-retry-for", "like --retry-for, the retry `TIME` for messages to a group, which do not block other messages (default: 1h)").
 		Source(&o.groupRetryForFrom).Heading("Messages")
-	f.Duration(&o.keepResults, "keep-results", "keep the state and result of a finished job for `TIME`; above 256 MiB in total, the oldest are evicted early (default: 24h)").
+	f.Duration(&o.keepResults, "keep-results", "keep the state and result of a finished job for `TIME`; while unread results fill 256 MiB, new jobs with --result are refused (default: 24h)").
 		Source(&o.keepResultsFrom).Heading("Messages")
-	f.List(&o.outboxAt, "outbox-at", "store group jobs in a shared outbox on `NODES` instead of the local disk: one host, or three or five comma-separated servers that replicate it; set the same value on every agent, including the workers").
+	f.List(&o.outboxAt, "outbox-at", "store group jobs in a shared outbox on `NODES` instead of the local disk: one host, or three or five comma-separated servers that replicate it; set the same value on every agent, including the workers, or :local on an agent that must keep its jobs on its own disk").
 		Heading("Messages")
 	// Nodes need only the gossip port, but existing configurations may set these two.
 	f.Int(&o.repPort, "rep-port", "TCP `PORT` for sends and requests; 0: any free port").Hidden()

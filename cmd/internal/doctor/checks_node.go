@@ -90,26 +90,24 @@ func fullLimits(e *evidence) (found []Finding) {
 			do, show := "Reduce the load", "info"
 			switch {
 			case strings.HasPrefix(l.Name, "outbox"):
-				do, show = "Bring the receivers back or remove messages. Delayed jobs also use space", "outbox"
+				do, show = "Bring the receivers back or remove messages. Delayed jobs and dead letters also use space", "outbox"
 			case l.Name == "state_bytes":
 				do = "Delete or shorten values in its largest map or state. Deleted keys still use some space, so if keys are short-lived, " +
 					"switch to a map with a maximum age, as in --map NEW:24h"
 				show = "map"
 			case l.Name == "result_bytes":
-				do = "At the limit, the receiver with the most results loses its oldest early. Return smaller results, or shorten the agent's --keep-results"
+				do = "Near the limit, jobs that want a result are rejected. Fetch the results, store jobs without --result, or shorten the agent's --keep-results"
 			case l.Name == "idempotency_key_bytes":
 				do = "Near the limit, messages with new keys are rejected. Keys expire after an hour, so use fewer or shorter keys, especially in bulk imports"
 				show = "info --json"
 			case l.Name == "leaves":
 				do = "Add members, or raise --max-leaves"
-			case strings.HasPrefix(l.Name, "dead_letter"):
-				do, show = "Retry or remove dead letters", "outbox ls --dead"
 			}
 			if l.Setting != "" {
 				do += ". A Go program can raise " + name(l.Setting)
 			}
 			f.Do, f.Command = do+". To see the usage, run this on "+name(n.Name)+":", command("parley "+show+" --agent %s", n.Name)
-			if l.Used >= l.Max && l.Name != "result_bytes" { // new results evict old ones, so nothing fails
+			if l.Used >= l.Max {
 				f.Result = Fail
 			}
 			found = append(found, f)

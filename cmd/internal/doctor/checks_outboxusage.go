@@ -20,56 +20,26 @@ func (n *node) worksFor(groups []string) bool {
 	})
 }
 
-// bypassedOutbox finds the nodes that do not use the shared outbox. unset lists the nodes without --outbox-at.
-func (e *evidence) bypassedOutbox(unset []string) (found []Finding) {
-	var jobGroups, producers, workers, idle []string
+// bypassedOutbox finds the workers that reject the jobs of the shared outbox. unset lists the nodes without --outbox-at.
+func (e *evidence) bypassedOutbox(unset []string) []Finding {
+	var jobGroups []string
 	list := ""
 	for n := range e.reporters {
 		jobGroups = append(jobGroups, n.outboxUsage().JobGroups...)
 		if list == "" || n.isLeader() || n.isSingleHost() {
 			list = n.outboxAt()
 		}
-		if n.outboxUsage().StoresLocally {
-			producers = append(producers, n.Name)
-		}
 	}
-	for _, node := range unset {
-		if n := e.byName[node]; n.worksFor(jobGroups) {
-			workers = append(workers, node)
-		} else if !n.outboxUsage().StoresLocally {
-			idle = append(idle, node)
-		}
+	workers := slices.DeleteFunc(slices.Clone(unset), func(node string) bool { return !e.byName[node].worksFor(jobGroups) })
+	if len(workers) == 0 || !hasCertificates(e) {
+		return nil
 	}
-	restart := command("parley agent --outbox-at %s", list)
-	if len(producers) > 0 {
-		found = append(found, Finding{
-			Result: Warn, Nodes: producers, Command: restart,
-			Title: subject(producers, "stores", "store") + " group jobs locally instead of in the shared outbox",
-			Why:   "Those jobs are lost with the local disk, other nodes cannot look them up, and one idempotency key can create several jobs.",
-			Do:    "If the node is a Go program, store the jobs through an agent, with package `client`. If it is an agent, restart it with this flag added:",
-		})
-	}
-	if len(workers) > 0 {
-		f := Finding{
-			Result: Warn, Nodes: workers, Command: restart,
-			Title: subject(workers, "is a worker", "are workers") + " without --outbox-at",
-			Why:   "Any group jobs that the handlers store stay on the local disk.",
-			Do:    "If the worker is a Go program, set `InboxConfig.OutboxAt`. If it is an agent, restart it with this flag added:",
-		}
-		if hasCertificates(e) {
-			f.Why = "A secured worker without the flag rejects all jobs from the shared outbox, which then wait for another worker."
-		}
-		found = append(found, f)
-	}
-	if len(idle) > 0 {
-		found = append(found, Finding{
-			Result: Note, Nodes: idle, Command: restart,
-			Title: "The shared outbox is not used by " + names(idle),
-			Why:   "Group jobs that are stored there would stay on the local disk, and other nodes could not look them up.",
-			Do:    "Before such an agent stores or handles group jobs, restart it with this flag added:",
-		})
-	}
-	return found
+	return []Finding{{
+		Result: Warn, Nodes: workers, Command: command("parley agent --outbox-at %s", list),
+		Title: subject(workers, "is a worker", "are workers") + " without --outbox-at",
+		Why:   "A secured worker without the flag rejects all jobs from the shared outbox, which then wait for another worker.",
+		Do:    "If the worker is a Go program, set `InboxConfig.OutboxAt`. If it is an agent, restart it with this flag added:",
+	}}
 }
 
 // deniedServers reports the servers whose jobs a worker's policy would reject if that server became the leader.

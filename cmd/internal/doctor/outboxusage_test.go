@@ -46,17 +46,7 @@ func (s *site) hostJobsFor(group string) {
 }
 
 func TestNodesThatBypassTheSharedOutbox(t *testing.T) {
-	const (
-		idle     = `NOTE shared_outbox The shared outbox is not used by node2`
-		producer = `WARN shared_outbox node2 stores group jobs locally .* parley agent --outbox-at node1`
-		worker   = `WARN shared_outbox node2 is a worker without --outbox-at \| A secured worker .* parley agent --outbox-at node1`
-	)
-	store := func(to string) func(*site) {
-		return func(s *site) {
-			_, err := s.nodes[2].Outbox.Put(s.Context(), to, "job", nil, outbox.Options{})
-			s.check(err)
-		}
-	}
+	const worker = `WARN shared_outbox node2 is a worker without --outbox-at \| A secured worker .* parley agent --outbox-at node1`
 	enter := func(group, jobGroup string) func(*site) {
 		return func(s *site) {
 			s.check(s.nodes[2].Enter(group))
@@ -70,14 +60,11 @@ func TestNodesThatBypassTheSharedOutbox(t *testing.T) {
 		use      func(*site)
 		want     string
 	}{
-		"messages for a node":           {"", store("node1"), idle},
-		"producer":                      {"", store("@workers"), producer},
-		"embedded producer":             {"node1", store("@workers"), producer},
 		"worker":                        {"", enter("workers", "@workers"), worker},
 		"worker before the first job":   {"", enter("workers", ""), worker},
 		"worker by its tag":             {"", func(s *site) { s.hostJobsFor("@role=web") }, worker},
 		"worker with the flag":          {"node1", enter("workers", "@workers"), ""},
-		"group that gets only requests": {"", enter("api", "@workers"), idle},
+		"group that gets only requests": {"", enter("api", "@workers"), ""},
 	} {
 		t.Run(name, func(t *testing.T) {
 			simulate(t, func(s *site) {

@@ -13,6 +13,9 @@ type JobCall struct {
 	ID     string
 	Action string // JobCancel, JobRetry or empty
 	Wait   bool   // wait until the job finishes; at the deadline, return the current state
+
+	// ReadsResult means that the caller receives the job's result, if there is one. The outbox may then evict it.
+	ReadsResult bool
 }
 
 const (

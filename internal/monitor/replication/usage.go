@@ -6,10 +6,9 @@ const Service = "parley-outbox"
 
 // Usage describes how a node handles group jobs, so that "parley doctor" can find mistakes in its configuration.
 type Usage struct {
-	StoresLocally bool     `json:"stores_locally,omitempty"` // the node stored a group job in its local outbox within the last day
-	Groups        []string `json:"groups,omitempty"`         // groups that the node has joined
-	JobGroups     []string `json:"job_groups,omitempty"`     // groups for which the node's shared outbox, if any, has ever had jobs
-	Denials       []Denial `json:"denials,omitempty"`
+	Groups    []string `json:"groups,omitempty"`     // groups that the node has joined
+	JobGroups []string `json:"job_groups,omitempty"` // groups for which the node's shared outbox, if any, has ever had jobs
+	Denials   []Denial `json:"denials,omitempty"`
 }
 
 // Denial is a right that a worker's policy grants to some outbox servers, but not to Server.

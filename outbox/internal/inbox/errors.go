@@ -15,6 +15,8 @@ var (
 	ErrTxDone   = errors.New("the transaction has finished")
 )
 
+var errTemporary = errors.New("the receiver has no data directory, so a write to its inbox would be lost at the next restart; set Config.DataDir")
+
 type refusal struct {
 	status codec.Status
 	err    error

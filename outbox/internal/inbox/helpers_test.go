@@ -37,6 +37,9 @@ func (n *fakeNode) open(t *testing.T, dir string, h Handler, cfg Config) *Inbox 
 	cfg.Logger = slog.New(slog.DiscardHandler)
 	cfg.WrapError = unwrapped
 	cfg.DelayOf = func(error) time.Duration { return 0 }
+	if dir == "" {
+		dir, cfg.NoSync = t.TempDir(), true
+	}
 	b, err := Open(dir, n, n, h, cfg)
 	if err != nil {
 		t.Fatal(err)

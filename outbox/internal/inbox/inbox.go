@@ -80,8 +80,9 @@ type Inbox struct {
 	quiet   *ratelog.Log // rate-limited, for events that peers can cause
 	counters
 
-	name string
-	runs runs
+	name      string
+	temporary bool // the file is deleted when the Inbox closes
+	runs      runs
 
 	serverCheck atomic.Pointer[ServerCheck]
 
@@ -122,7 +123,7 @@ func Open(dir string, m access.Mailbox, n Named, h Handler, cfg Config) (*Inbox,
 	cfg.maxStreams = cmp.Or(cfg.maxStreams, maxStreams)
 	cfg.maxOutputBytes = cmp.Or(cfg.maxOutputBytes, maxOutputBytes)
 	b := &Inbox{
-		mailbox: m, deps: resolveDeps(m, n), handler: h, cfg: cfg, name: node, policy: access.ReceiverOf(n, m),
+		mailbox: m, deps: resolveDeps(m, n), handler: h, cfg: cfg, name: node, temporary: dir == "", policy: access.ReceiverOf(n, m),
 		runs:   runs{active: make(map[string]*run), unreported: make(map[string]*run)},
 		served: make(map[string]uint64),
 		shares: make(map[string]int),

@@ -123,6 +123,9 @@ type receiver struct {
 
 func (n *fullNode) open(t *testing.T, dir string, h Handler, cfg Config) receiver {
 	t.Helper()
+	if dir == "" {
+		dir = t.TempDir()
+	}
 	b, err := Open(dir, n, n, h, n.config(cfg))
 	if err != nil {
 		t.Fatal(err)

@@ -19,20 +19,21 @@ import (
 // Tx is a transaction of a handler, an Update or a View. It is not a bbolt transaction: it buffers its writes in a
 // layer, which the worker goroutine later commits together with other layers. outbox.Tx documents the methods.
 type Tx struct {
-	base     *view
-	layers   []*layer // uncommitted writes; the last layer belongs to this transaction
-	readOnly bool
-	done     bool
-	err      error // a read error, which fails the transaction
-	begin    func() error
-	result   []byte // set by SetResult, otherwise nil
+	base      *view
+	layers    []*layer // uncommitted writes; the last layer belongs to this transaction
+	readOnly  bool
+	temporary bool // the Inbox has no directory
+	done      bool
+	err       error // a read error or errTemporary, which fails the transaction
+	begin     func() error
+	result    []byte // set by SetResult, otherwise nil
 }
 
 func (tx *Tx) top() *layer { return tx.layers[len(tx.layers)-1] }
 
 // usable begins the transaction if necessary, and reports whether it can be read.
 func (tx *Tx) usable() bool {
-	if begin := tx.begin; begin != nil && !tx.done {
+	if begin := tx.begin; begin != nil && !tx.done && tx.err == nil {
 		tx.begin = nil
 		tx.err = begin()
 	}
@@ -120,6 +121,9 @@ func (tx *Tx) writes(bucket string, key []byte) (*layer, error) {
 		return nil, errors.New("a key cannot be empty")
 	case len(key) > maxKey || len(bucket) > maxKey:
 		return nil, &codec.LimitError{What: "key", Size: max(len(key), len(bucket)), Limit: maxKey}
+	case tx.temporary:
+		tx.err = errTemporary // the message must not be acknowledged even if its handler ignores the error
+		return nil, tx.err
 	case !tx.usable():
 		return nil, tx.err
 	}
@@ -205,7 +209,7 @@ type deferredTx struct {
 
 func (b *Inbox) deferredTx() *deferredTx {
 	d := &deferredTx{inbox: b}
-	d.begin = d.borrowWorker
+	d.begin, d.temporary = d.borrowWorker, b.temporary
 	return d
 }
 

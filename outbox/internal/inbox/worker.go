@@ -333,7 +333,7 @@ func (g *sharedCommit) run(j *op) {
 }
 
 func (g *sharedCommit) update(j *op) (err error) {
-	tx := &Tx{base: g.base, layers: []*layer{g.layer, newLayer()}}
+	tx := &Tx{base: g.base, layers: []*layer{g.layer, newLayer()}, temporary: g.inbox.temporary}
 	if j.noUserCode {
 		err = j.update(tx)
 		err = cmp.Or(err, tx.err)

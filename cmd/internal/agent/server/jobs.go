@@ -41,7 +41,7 @@ func withJobAction(action string) func(*apiCall, context.Context) (any, error) {
 }
 
 func (c *apiCall) jobResult(ctx context.Context) (any, error) {
-	job, err := c.job(ctx, api.JobCall{Wait: true})
+	job, err := c.job(ctx, api.JobCall{Wait: true, ReadsResult: true})
 	if err != nil {
 		return nil, err
 	}

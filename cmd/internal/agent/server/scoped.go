@@ -55,7 +55,7 @@ func (b *base) jobFor(ctx context.Context, caller rights.Rights, call api.JobCal
 	if !job.HasOptions || caller.Check(api.KindOutbox, job.Topic) != nil {
 		return api.Job{}, errJobHidden
 	}
-	if call.Wait || call.Action != "" {
+	if call.Wait || call.Action != "" || call.ReadsResult {
 		job, err = b.agent.Job(ctx, call)
 	}
 	switch {

@@ -36,6 +36,7 @@ func (s *session) callJob(f *frame.FromClient) error {
 	}
 	c := jobCall{session: s, ref: f.Ref, withResult: f.WithResult, release: sync.OnceFunc(release)}
 	asked := f.Job
+	asked.ReadsResult = f.WithResult
 	go func() { // stopped when the session closes; counted in s.work
 		defer s.work.done()
 		defer cancel()

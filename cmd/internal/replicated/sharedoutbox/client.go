@@ -59,9 +59,9 @@ func (c *Client) Put(ctx context.Context, m Message, body []byte, extra wiring.P
 
 func (c *Client) Job(ctx context.Context, call api.JobCall) (api.Job, error) {
 	if call.Wait && call.Action == "" {
-		return c.awaitJob(ctx, call.ID)
+		return c.awaitJob(ctx, call)
 	}
-	return c.job(ctx, &request{Op: opJob, ID: call.ID, Action: call.Action})
+	return c.job(ctx, jobRequest(call))
 }
 
 func (c *Client) job(ctx context.Context, req *request) (api.Job, error) {

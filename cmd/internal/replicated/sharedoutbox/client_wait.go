@@ -17,18 +17,20 @@ const (
 
 // awaitJob waits until a job has finished. At the deadline of ctx it returns the latest state, unless the host has
 // stopped responding.
-func (c *Client) awaitJob(ctx context.Context, id string) (api.Job, error) {
+func (c *Client) awaitJob(ctx context.Context, call api.JobCall) (api.Job, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(c.running, cancel)()
-	waiters := c.waiters.add(id)
-	defer c.waiters.remove(id)
+	waiters := c.waiters.add(call.ID)
+	defer c.waiters.remove(call.ID)
 
 	var latest api.Job
 	poll := await.Backoff{Min: minPollInterval, Max: maxPollInterval}
 	for {
 		changed, asked := waiters.changed.Next(), time.Now()
-		job, err := c.job(ctx, &request{Op: opJob, ID: id, Notify: true})
+		req := jobRequest(call)
+		req.Notify = true
+		job, err := c.job(ctx, req)
 		switch {
 		case err == nil && job.HasFinished():
 			return job, nil

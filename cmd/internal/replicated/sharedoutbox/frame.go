@@ -52,6 +52,18 @@ type request struct {
 	payload
 }
 
+// stateOnly is the body of an opJob request that leaves the job's result unread. It is not a field of the head, because
+// hosts reject the fields that they do not know.
+const stateOnly = "state only"
+
+func jobRequest(call api.JobCall) *request {
+	r := &request{Op: opJob, ID: call.ID, Action: call.Action}
+	if !call.ReadsResult {
+		r.body = []byte(stateOnly)
+	}
+	return r
+}
+
 func (r *request) changesOutbox() bool {
 	return r.Op == opPut || r.Action != "" || !r.isIdempotent()
 }

@@ -30,6 +30,7 @@ type fixture struct {
 	storeErr error   // returned by Put and Job
 	puts     []wiring.PutOptions
 	changes  int
+	reads    int // calls that marked a result as read
 }
 
 func withFixture(t *testing.T, test func(context.Context, *testing.T, *fixture)) {
@@ -99,6 +100,9 @@ func (f *fixture) Put(_ context.Context, m Message, _ []byte, extra wiring.PutOp
 func (f *fixture) Job(ctx context.Context, call api.JobCall) (api.Job, error) {
 	if call.Action != "" {
 		f.changes++
+	}
+	if call.ReadsResult {
+		f.reads++
 	}
 	if call.Wait {
 		select {

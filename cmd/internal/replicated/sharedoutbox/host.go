@@ -148,6 +148,9 @@ func (h *Host) job(ctx context.Context, from string, req *request, job api.Job) 
 		job.HasResult, job.Result = false, nil
 		job.Why = fmt.Sprintf(wiretext.ResultForbidden+"%s needs a policy rule that allows request on the job's topic", from)
 	}
+	if job.HasResult && string(req.body) != stateOnly {
+		_, _ = h.store.Job(ctx, api.JobCall{ID: req.ID, ReadsResult: true}) // after an error, the result stays unread
+	}
 	return reply{Job: job, HasOptions: job.HasOptions, body: job.Result}, nil
 }
 

@@ -67,3 +67,22 @@ func TestHostRefusesWhatItDoesNotUnderstand(t *testing.T) {
 		}
 	})
 }
+
+func TestOnlyACallerThatReceivesAResultReadsIt(t *testing.T) {
+	withFixture(t, func(ctx context.Context, t *testing.T, f *fixture) {
+		close(f.finished)
+		f.rules = []string{"outbox mail", "request mail", "outbox deploy"}
+		for call, want := range map[api.JobCall]int{
+			{ID: "mail"}:                                0,
+			{ID: "mail", Wait: true}:                    0,
+			{ID: "deploy", ReadsResult: true}:           0,
+			{ID: "mail", ReadsResult: true}:             1,
+			{ID: "mail", ReadsResult: true, Wait: true}: 1,
+		} {
+			f.reads = 0
+			if _, err := f.client.Job(ctx, call); err != nil || f.reads != want {
+				t.Errorf("%+v: got %d reads and %v, want %d", call, f.reads, err, want)
+			}
+		}
+	})
+}
