@@ -14,7 +14,7 @@ func TestSharedJobsWorkFromAnyAgent(t *testing.T) {
 	store := h.agent("store", "--data-dir", h.dataDir("store"), "--outbox-at", "store")
 	h.agent("web1", "--join", store.addr, "--outbox-at", "store")
 	web2Flags := []string{"--join", store.addr, "--data-dir", h.dataDir("web2")}
-	web2 := h.agent("web2", web2Flags...)
+	web2 := h.agent("web2", append(web2Flags, "--outbox-at", ":local")...)
 	earlierJob := []string{"--agent", "web2", "--result", "--idempotency-key", "k", "@g", "echo earlier"}
 	earlier := h.storesJob(earlierJob...)
 	web2.Kill()

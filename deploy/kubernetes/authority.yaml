@@ -86,6 +86,7 @@ spec:
             - --identity=/data/identity
             - --data-dir=/data/parley
             - --retry-join=parley.$(POD_NAMESPACE).svc
+            - --outbox-at=parley-0,parley-1,parley-2
             - --bind=$(POD_IP)
             - --monitor=[::]:7949
             - --log-format=json

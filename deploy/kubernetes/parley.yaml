@@ -1,4 +1,4 @@
-# Three agents that keep their names and their stored messages.
+# Three agents that keep their names and their stored messages, and replicate the group jobs of all pods.
 # A pod sees only its own invitation, and keeps its identity on its volume.
 # See "Kubernetes" in docs/operations/containers.md for instructions.
 apiVersion: policy/v1
@@ -51,6 +51,7 @@ spec:
             - --data-dir=/data/parley
             - --retry-join=file:/invitation
             - --retry-join=parley.$(POD_NAMESPACE).svc
+            - --outbox-at=parley-0,parley-1,parley-2
             - --bind=$(POD_IP)
             - --monitor=[::]:7949
             - --log-format=json
@@ -77,7 +78,7 @@ spec:
             timeoutSeconds: 5
           resources:
             requests: {cpu: 100m, memory: 128Mi}
-            limits: {memory: 1Gi} # a server of a replicated outbox needs 2Gi
+            limits: {memory: 2Gi} # enough for a full replicated outbox
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true

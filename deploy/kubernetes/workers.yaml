@@ -1,4 +1,5 @@
 # Any number of agents that share one invitation. Each generates its own key and joins under its pod's name.
+# A pod has no data directory, so it stores group jobs on the servers of parley.yaml and refuses jobs for a named node.
 # See "Kubernetes" in docs/operations/containers.md for instructions.
 apiVersion: apps/v1
 kind: Deployment
@@ -29,9 +30,10 @@ spec:
           args:
             - agent
             - --name=$(POD_NAME)
-            - --data-dir=/data/parley
+            - --identity=/data/identity
             - --retry-join=file:/invitation
             - --retry-join=parley.$(POD_NAMESPACE).svc
+            - --outbox-at=parley-0,parley-1,parley-2
             - --bind=$(POD_IP)
             - --monitor=[::]:7949
             - --log-format=json
@@ -43,7 +45,7 @@ spec:
             - {name: gossip, containerPort: 7946} # all traffic between nodes
             - {name: gossip-udp, containerPort: 7946, protocol: UDP} # optional
             - {name: monitor, containerPort: 7949}
-          startupProbe: # the agent verifies its outbox before it responds
+          startupProbe: # the agent enrolls before it responds
             httpGet: {path: /livez, port: monitor}
             periodSeconds: 2
             timeoutSeconds: 5
@@ -71,9 +73,9 @@ spec:
       volumes:
         - name: invitation
           secret: {secretName: parley-workers, defaultMode: 0440}
-        - name: data # deleted with the pod, including the outbox
+        - name: data # the identity, which is deleted with the pod
           emptyDir: {}
         - name: run
           emptyDir: {medium: Memory, sizeLimit: 1Mi}
-        - name: tmp # the temporary files of handlers
+        - name: tmp # the inbox, and the temporary files of handlers
           emptyDir: {}

@@ -91,6 +91,7 @@ func TestFourPodsThatMeetInPairs(t *testing.T) {
 		m := newMachine(t)
 		m.Host, m.Env = pod, append(m.Env, "PARLEY_PROFILE=lan", "PARLEY_PRINT=on", "GODEBUG=netdns=go")
 		own := strings.NewReplacer("file:", "file:"+m.Dir, "$(POD_NAMESPACE)", "shop", "$(POD_IP)", pod.IP, "=/", "="+m.Dir+"/").Replace(manifest)
+		own = strings.Replace(own, "- --outbox-at=", "# ", 1) // the pairs are not a majority of the same servers
 		admitOnly(t, pod, manifest)
 		if i < 2 { // one pair uses the SRV records
 			own = strings.Replace(own, "--retry-join=parley", "--retry-join=dns+srv://_gossip._tcp.parley", 1)
