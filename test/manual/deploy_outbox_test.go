@@ -47,7 +47,7 @@ func TestKubernetesColdStartOfAReplicatedOutbox(t *testing.T) {
 		if round == 0 {
 			storeOnDeletedWorker(t, first, service)
 		}
-		if jobs := servers[1].Parley("outbox", "ls", "--timeout", "1m", "@mailers").End(0); !strings.Contains(jobs, "@mailers/") {
+		if jobs := servers[1].Parley("outbox", "ls", "--timeout", "1m", "--node", "@mailers").End(0); !strings.Contains(jobs, "@mailers/") {
 			t.Errorf("the job of the deleted worker is missing:\n%s", jobs)
 		}
 		for _, agent := range agents {
