@@ -3,6 +3,7 @@ package broadcast
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -13,6 +14,7 @@ import (
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/messaging/fanout"
 	"github.com/parley-mesh/parley/internal/protocol"
+	"github.com/parley-mesh/parley/internal/wiring"
 )
 
 const (
@@ -52,6 +54,9 @@ func (b *Broadcaster) notAmong(live map[string]bool, group string, unreached map
 // request is a group, or empty for the whole cluster.
 func (b *Broadcaster) answerDown(ctx context.Context, _ string, group []byte) ([]byte, error) {
 	to, err := b.knownAudience(ctx, string(group))
+	if wiring.IsNotJoined(err) {
+		return []byte(allNodes), nil
+	}
 	unreached := to.unreached
 	maps.DeleteFunc(unreached, func(_ string, err error) bool { return notFetched(err) }) // the observer looks up unfetched nodes itself
 	if err != nil && len(unreached) == 0 {
@@ -110,6 +115,9 @@ func (b *Broadcaster) fetchDown(ctx context.Context, to audience) (list downList
 }
 
 func (l downList) addTo(a *audience) {
+	if slices.Contains(l.lines, allNodes) {
+		l.err = errors.New("it has not joined its cluster")
+	}
 	if target := cmp.Or(a.group, allNodes); l.err != nil && a.unreached[target] == nil {
 		// Do not wrap the cause, because callers could mistake it for the outcome of the broadcast itself.
 		a.addUnreached(target, &partialViewError{why: fmt.Sprintf("%s did not report which nodes are down (%v)", l.member, l.err)})

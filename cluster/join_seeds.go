@@ -9,9 +9,7 @@ import (
 
 	"github.com/parley-mesh/parley/cluster/internal/seeds"
 	"github.com/parley-mesh/parley/internal/auth/redact"
-	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/net/discover"
-	"github.com/parley-mesh/parley/internal/wiring"
 )
 
 // seed is an alias because parameters named seeds hide the package.
@@ -47,26 +45,6 @@ func (j *joiner) seedStatus() (status []SeedStatus) {
 	}
 	return status
 }
-
-// checkJoined returns a *wiring.NotJoinedError if the node has seeds other than itself, and has not met another node.
-func (j *joiner) checkJoined() error {
-	if j.node.view.hasMetPeer() {
-		return nil
-	}
-	if others := j.seeds.Others(j.knowsOtherIssuer); len(others) > 0 {
-		return &wiring.NotJoinedError{Seeds: others}
-	}
-	return nil
-}
-
-// knowsOtherIssuer reports whether the charter lists an issuer other than this node. If it does not, the charter's
-// seeds are this node's own addresses, which it may not recognize as such, for example behind NAT.
-func (j *joiner) knowsOtherIssuer() bool {
-	n := j.node
-	return slices.ContainsFunc(friend.Of(n.identity).Charter.State().Issuers(), func(name string) bool { return name != n.name })
-}
-
-func (a nodeAPI) CheckJoined() error { return a.n.joiner.checkJoined() }
 
 func addressError(addr string, reason error) error {
 	if reason == nil {

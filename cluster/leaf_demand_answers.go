@@ -35,15 +35,15 @@ func (unansweredError) AwaitsHome() {}
 func (d *demand) gapLocked(target string, isAnswered bool) *LookupError {
 	n := d.node
 	isHomeless := n.homes.isHomelessLocked()
-	notJoined := n.joiner.checkJoined()
+	notJoined := n.joiner.checkJoinedLocked()
 	switch {
 	case isHomeless && !isAnswered && time.Since(n.homes.lostAt) <= n.presence.grace():
 		// The leaf has just started or is changing homes, so the reader should wait for the next home.
+	case notJoined != nil:
+		return &LookupError{Node: target, NoHome: true, Refusal: n.refusalIfAloneLocked(), Err: notJoined}
 	case isHomeless || n.homes.isFormerLeafLocked():
 		// Fail even if a home answered earlier, because that answer omits the nodes that have joined since.
 		return &LookupError{Node: target, NoHome: true, Refusal: n.refusalIfAloneLocked(), Err: unansweredError{noHome: true}}
-	case notJoined != nil:
-		return &LookupError{Node: target, NoHome: true, Refusal: n.refusalIfAloneLocked(), Err: notJoined}
 	case isAnswered && n.settings.Observer && !n.selfLocked().Leaf:
 		return n.observerGapLocked(target)
 	case isAnswered && (!n.selfLocked().Leaf || n.presence.hasListLocked()):

@@ -44,7 +44,7 @@ func TestJoiningAgentReportsNotReadyInsteadOfUnknownNode(t *testing.T) {
 			if r.code != 2 && r.code != 5 {
 				t.Fatalf("%s: got %+v, want exit code 2 or 5", call, r)
 			}
-			return r.code == 2 && strings.Contains(r.err, "not ready")
+			return r.code == 2 && (strings.Contains(r.err, "not ready") || strings.Contains(r.err, "has not joined"))
 		})
 	}
 	b.signal(syscall.SIGCONT)

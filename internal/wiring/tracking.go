@@ -26,7 +26,8 @@ type LeafTracker interface {
 	// IsCutOff reports whether the node is a leaf without a home, whose lookups return ErrPartialView.
 	IsCutOff() bool
 
-	// CheckJoined returns a *NotJoinedError if the node has seeds, and has reached no other node since it started.
+	// CheckJoined returns a *NotJoinedError if the node has seeds or remembers members, and has reached no other node
+	// since it started.
 	CheckJoined() error
 
 	// IsSelective reports whether the node currently omits leaves from its member list.
@@ -66,13 +67,27 @@ const (
 
 func (g ObserverGap) Error() string { return string(g) }
 
-// NotJoinedError is the ErrPartialView of a node that has reached none of its seeds. It also matches
+// NotJoinedError is the ErrPartialView of a node that has yet to reach its cluster. It also matches
 // cluster.ErrNotFetched.
-type NotJoinedError struct{ Seeds []string }
+type NotJoinedError struct {
+	Expected []string // the node's seeds or, if it has none, the members that it remembers
+	AreSeeds bool
+}
+
+// Reason describes the state without a remedy.
+func (e *NotJoinedError) Reason() string {
+	if e.AreSeeds {
+		return "none of its seeds has responded (" + display.Some(e.Expected) + ")"
+	}
+	return "none of the members that it remembers has responded (" + display.Some(e.Expected) + ")"
+}
 
 func (e *NotJoinedError) Error() string {
-	return "none of this node's seeds has responded (" + display.Some(e.Seeds) + "), so it knows no other nodes yet; " +
-		"start one of them, or omit the seeds to run alone"
+	remedy := "call Forget"
+	if e.AreSeeds {
+		remedy = "omit the seeds"
+	}
+	return "this node has not joined its cluster: " + e.Reason() + "; start one of them, or " + remedy + " to run alone"
 }
 
 func (e *NotJoinedError) Is(target error) bool {
@@ -86,7 +101,7 @@ func IsNotJoined(err error) bool {
 
 func WhyPartial(err error) string {
 	if notJoined, ok := errors.AsType[*NotJoinedError](err); ok {
-		return notJoined.Error()
+		return "this node has not joined its cluster: " + notJoined.Reason()
 	}
 	if gap, ok := errors.AsType[ObserverGap](err); ok {
 		return string(gap)

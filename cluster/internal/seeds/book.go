@@ -7,6 +7,8 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"github.com/parley-mesh/parley/internal/net/discover"
 )
 
 // ErrSelf is cluster.ErrSelf.
@@ -193,13 +195,16 @@ func (b *Book) Waiting() bool {
 	return b.waiting && slices.ContainsFunc(b.seeds, func(e *Entry) bool { return !e.Implicit && !errors.Is(e.Err, ErrSelf) })
 }
 
-// Others returns the seeds that are not known to be this node. It includes the implicit ones only if withImplicit
-// returns true.
-func (b *Book) Others(withImplicit func() bool) (texts []string) {
+// Others describes the explicit seeds that are not known to be this node. It omits command lines, which may hold secrets.
+func (b *Book) Others() (texts []string) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	for _, e := range b.seeds {
-		if !errors.Is(e.Err, ErrSelf) && (!e.Implicit || withImplicit()) {
+		switch {
+		case e.Implicit, errors.Is(e.Err, ErrSelf):
+		case e.Source.Kind == discover.Exec:
+			texts = append(texts, "exec:")
+		default:
 			texts = append(texts, e.Text)
 		}
 	}

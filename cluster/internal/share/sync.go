@@ -23,7 +23,7 @@ import (
 // become synced, because it may still join a cluster.
 
 var (
-	errJoining  = errors.New("the node has not joined yet, or none of its seeds has responded")
+	errJoining  = errors.New("the node has not joined its cluster yet")
 	errRefused  = errors.New("a node shared the state with different options")
 	errNoWriter = errors.New("this node has no write access to the state, and no live node with write access shares it")
 )

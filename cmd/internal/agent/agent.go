@@ -24,6 +24,7 @@ import (
 	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/monitor/replication"
 	"github.com/parley-mesh/parley/internal/text/display"
+	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -214,6 +215,10 @@ func (a *Agent) Info(ctx context.Context) (api.Info, error) {
 	if err := a.checkReady(ctx, false); err != nil {
 		notReady = err.Error()
 	}
+	notJoined := ""
+	if err, ok := errors.AsType[*wiring.NotJoinedError](a.tracker().CheckJoined()); ok {
+		notJoined = err.Reason()
+	}
 	return api.Info{
 		Name: m.Name, Cluster: a.cfg.Cluster.Cluster, Instance: m.Instance, Addr: a.Cluster.Addr(), BindHost: a.Cluster.BindHost(), Services: m.Services,
 		Socket: a.ports.control.Current(), Profile: string(profile), Encrypted: len(a.cfg.Cluster.Key) > 0 || a.cfg.Cluster.Security != nil,
@@ -225,6 +230,6 @@ func (a *Agent) Info(ctx context.Context) (api.Info, error) {
 		NotReady: notReady != "", NotReadyReason: notReady, Handlers: configured, Attached: attached, Ports: a.tunnels.List(), Reload: a.lastReload(),
 		HTTP: http, Monitor: a.ports.monitor.URL(), DataDir: a.dataDir(), Outbox: a.outboxInfo(), Maps: a.maps.Describe(), Stats: stats,
 		EventHandlers: a.eventHandlers.describe(), OutboxAt: friend.Of(a.parts.Status).OutboxAt(),
-		Replication: friend.Of(a.parts.Status).Replication(), NotJoined: a.checkSeeds() != nil,
+		Replication: friend.Of(a.parts.Status).Replication(), NotJoined: notJoined,
 	}, nil
 }

@@ -17,7 +17,7 @@ func explainIsolation(err error) (why string, next api.Advice) {
 	case r.Node != "":
 		return "no other node responds to this one, and " + r.Node + " " + r.Reason, api.Advise("%s", r.Remedy)
 	case wiring.IsNotJoined(err):
-		return "none of this node's seeds has responded, so it knows no other nodes yet", api.Advise("check its seeds with %s", api.Command("info"))
+		return wiring.WhyPartial(err), adviseNotJoined(err)
 	case errors.As(err, new(wiring.ObserverGap)):
 		return "it cannot be looked up, because " + wiring.WhyPartial(err), adviseCutOff()
 	case errors.Is(err, wiring.ErrPartialView):
@@ -31,6 +31,13 @@ func explainIsolation(err error) (why string, next api.Advice) {
 const whyCutOff = "this node is a leaf that cannot reach any home"
 
 func adviseCutOff() api.Advice { return api.Advise("check this machine's network and the members") }
+
+func adviseNotJoined(err error) api.Advice {
+	if e, ok := errors.AsType[*wiring.NotJoinedError](err); ok && !e.AreSeeds {
+		return api.Advise("start one of them, or run alone after %s for each", api.Command("members --forget --name NAME"))
+	}
+	return api.Advise("start one of them, see %s for their errors, or restart the agent without seeds to run alone", api.Command("info"))
+}
 
 // refusal returns the details of a peer's rejection of this node, if any. While this node is rejected, nodes that it
 // lists as failed may be alive.

@@ -41,6 +41,9 @@ func (c failedCall) explainLookup() *api.Fault {
 	case refusal(err).Node != "":
 		why, next := explainIsolation(err)
 		return c.because(api.CodeRefused, why, next)
+	case wiring.IsNotJoined(err):
+		why, next := explainIsolation(err)
+		return c.because(api.CodeUnreachable, why, next)
 	case lacksHome(err):
 		why, next := explainIsolation(err)
 		return c.because(api.CodeNodeFailed, why, api.Advise("%s, or wait with %s", next, api.OptionWait))
@@ -56,8 +59,11 @@ func (c failedCall) explainLookup() *api.Fault {
 	case errors.As(err, new(wiring.HomeLookup)):
 		return c.because(api.CodeTimeout, "no home has answered the lookup yet", api.Advise("increase %s, or check the homes with %s", api.OptionTimeout, api.Command("doctor")))
 	case errors.Is(err, cluster.ErrNotFetched):
-		lookup, _ := errors.AsType[*cluster.LookupError](err)
-		return c.because(api.CodeNoReply, display.Word(lookup.Node)+" has not sent its services yet", api.Advise("try again, use %s, or check its gossip port with %s", api.OptionWait, api.Command("doctor")))
+		node := "a node"
+		if lookup, ok := errors.AsType[*cluster.LookupError](err); ok {
+			node = display.Word(lookup.Node)
+		}
+		return c.because(api.CodeNoReply, node+" has not sent its services yet", api.Advise("try again, use %s, or check its gossip port with %s", api.OptionWait, api.Command("doctor")))
 	case errors.Is(err, cluster.ErrNoService) && errors.As(err, new(wiring.WithdrawnError)):
 		return c.because(api.CodeNoService, "it is shutting down or restarting", api.Advise("retry when it is back, or wait for it with %s", api.OptionWait))
 	case errors.Is(err, cluster.ErrNoService):

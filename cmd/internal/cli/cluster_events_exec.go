@@ -60,7 +60,7 @@ func (s eventSource) AwaitJoin(ctx context.Context) error {
 		f.name = info.Name
 		if !explained && time.Now().After(explainAt) {
 			explained = true
-			f.call.Notice("waiting until %s is ready: %s", info.Name, display.Line(cmp.Or(info.NotReadyReason, "none of its seeds has responded")))
+			f.call.Notice("waiting until %s is ready: %s", info.Name, display.Line(cmp.Or(info.NotReadyReason, info.NotJoined)))
 		}
 	})
 	if err != nil {

@@ -166,6 +166,9 @@ func infoRows(info api.Info) [][]cell {
 	for _, m := range info.Maps {
 		rows = append(rows, []cell{{"map", faint}, {sprintf("%s, %s, %s", mapSpelling(m), counted(m.Keys, "key"), m.Sync), syncColours[m.Sync]}})
 	}
+	if info.NotJoined != "" {
+		rows = append(rows, []cell{{"not joined", faint}, {info.NotJoined, yellow}})
+	}
 	for _, s := range info.Seeds {
 		rows = append(rows, []cell{{"seed", faint}, seedCell(s)})
 	}

@@ -49,7 +49,7 @@ func (c *Client) AwaitReady(ctx context.Context, waiting func(api.Info)) (api.In
 	retry := await.Backoff{Min: minRetryDelay, Max: time.Second}
 	for {
 		info, err := c.Info(ctx)
-		if err != nil || !info.NotReady && !info.NotJoined {
+		if err != nil || !info.NotReady && info.NotJoined == "" {
 			return info, err
 		}
 		if waiting != nil {

@@ -51,8 +51,8 @@ type Info struct {
 	// NotReadyReason explains NotReady.
 	NotReadyReason string `json:"not_ready_reason,omitempty"`
 
-	// NotJoined means that the agent has seeds, and has reached no other node since it started. It can still be ready.
-	NotJoined bool `json:"not_joined,omitempty"`
+	// NotJoined explains that the agent expects other nodes, and has reached none since it started. It can still be ready.
+	NotJoined string `json:"not_joined,omitempty"`
 
 	// Restricted means that the caller has access only through the socket's Unix group. The response then omits command
 	// lines, Seeds, Reload and EventHandlers.

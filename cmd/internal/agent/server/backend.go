@@ -86,5 +86,5 @@ func (b *base) awaitJoin(ctx context.Context, toOne bool) error {
 // before the agent has joined.
 func deniesReceiver(err error) bool {
 	f, ok := errors.AsType[*api.Fault](err)
-	return ok && (f.Code == api.CodeUnknownNode || f.Code == api.CodeEmptyGroup || errors.Is(err, cluster.ErrFailed) || errors.Is(err, wiring.ErrPartialView))
+	return ok && f.Code != api.CodeUnreachable && (f.Code == api.CodeUnknownNode || f.Code == api.CodeEmptyGroup || errors.Is(err, cluster.ErrFailed) || errors.Is(err, wiring.ErrPartialView))
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/agent/admin"
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/control/frame"
+	"github.com/parley-mesh/parley/internal/testutil/freeport"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
@@ -313,5 +314,18 @@ func TestShutdownCountsMessagesLostToAFrozenSubscriber(t *testing.T) {
 	}
 	if got+lost != messages*streams {
 		t.Errorf("got %d of %d messages, want the report to count the rest: %s", got, messages*streams, report)
+	}
+}
+
+func TestAgentWithSilentSeedsRefusesCallsForTheCluster(t *testing.T) {
+	t.Parallel()
+	p := startAgent(t, "a", "--retry-join", freeport.Addr(t)).connect()
+	for _, call := range []string{
+		`"audience","topic":"t"`, `"broadcast","topic":"t"`, `"broadcast","topic":"t","reliable":true`, `"publish","topic":"t"`, `"members"`,
+	} {
+		p.send(`{"ref":1,"type":%s}`, call)
+		if got := p.expectFault(api.CodeUnreachable, api.NotDelivered); !strings.Contains(got.Error.Message, "none of its seeds has responded") {
+			t.Errorf("%s: got %q, want the cause", call, got.Error.Message)
+		}
 	}
 }

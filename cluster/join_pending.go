@@ -1,0 +1,61 @@
+package cluster
+
+import (
+	"slices"
+
+	"github.com/parley-mesh/parley/cluster/internal/peercache"
+	"github.com/parley-mesh/parley/cluster/internal/roster"
+	"github.com/parley-mesh/parley/internal/friend"
+	"github.com/parley-mesh/parley/internal/wiring"
+)
+
+// This file decides whether a node that has met no other node is a cluster of one, or has yet to find its cluster.
+
+func (a nodeAPI) CheckJoined() error { return a.n.joiner.checkJoined() }
+
+// checkJoined returns a *wiring.NotJoinedError if the node expects other nodes, and has met none since it started.
+func (j *joiner) checkJoined() error {
+	if j.node.view.hasMetPeer() {
+		return nil
+	}
+	j.node.mu.RLock()
+	defer j.node.mu.RUnlock()
+	return j.checkJoinedLocked()
+}
+
+// Node.mu is held.
+func (j *joiner) checkJoinedLocked() error {
+	if j.node.view.hasMetPeer() {
+		return nil
+	}
+	if seeds := j.seeds.Others(); len(seeds) > 0 {
+		return &wiring.NotJoinedError{Expected: seeds, AreSeeds: true}
+	}
+	if members := j.expectedMembersLocked(); len(members) > 0 {
+		return &wiring.NotJoinedError{Expected: members}
+	}
+	return nil
+}
+
+// expectedMembersLocked returns the members that the node remembers from before its restart, unless they have left. A
+// node that is no issuer also expects the issuers, even if it remembers nobody. Node.mu is held.
+func (j *joiner) expectedMembersLocked() (names []string) {
+	n := j.node
+	for r := range n.table.Listed() {
+		if r.Status == roster.Failed && !r.Leaf && !isRevoked(r) {
+			names = append(names, r.Name)
+		}
+	}
+	for name, p := range j.absent.peers {
+		if len(p.Addrs) > 0 && (p.Status == peercache.StatusAlive || p.Status == peercache.StatusFailed) && n.table.Current(name) == nil {
+			names = append(names, name)
+		}
+	}
+	if n.identity != nil {
+		if issuers := friend.Of(n.identity).Charter.State().Issuers(); !slices.Contains(issuers, n.name) {
+			names = append(names, slices.DeleteFunc(issuers, n.isForgottenLocked)...)
+		}
+	}
+	slices.Sort(names)
+	return slices.Compact(names)
+}
