@@ -12,7 +12,7 @@ import { Deferred, Queue } from "./waiting.js";
 /**
  * @typedef {object} Plan
  * @property {import("./connection.js").Outgoing} message The request, without its type and node.
- * @property {string | undefined} to
+ * @property {string | undefined} to The field of the audience frame, which is undefined for all nodes.
  * @property {number} parallel
  * @property {boolean} keepsSlots Whether a node keeps its slot while its handler may still be running.
  * @property {boolean} failFast

@@ -25,7 +25,7 @@ const MAX_PARALLEL = 1024;
 const PARALLEL = { expected: `a whole number from 1 to ${MAX_PARALLEL}`, accepts: (value) => COUNT.accepts(value) && value <= MAX_PARALLEL };
 /** @type {import("./checks.js").Kind} */
 const AUDIENCE = {
-  expected: 'a group such as "@workers" or "@role=web", or node names',
+  expected: 'a group such as "@workers" or "@role=web", node names, or "*" for all nodes',
   accepts(value) {
     const names = [value].flat();
     return names.length > 0 && names.every((name) => TEXT.accepts(name) && name !== "" && (names.length === 1 || !name.startsWith("@")));
@@ -82,9 +82,10 @@ export function fanoutPlan(topic, body, options, encode) {
   delete message.fields.type;
   const unknown = Object.keys(message.fields).find((name) => !FANOUT_FIELDS.has(name));
   if (unknown) throw new ParleyError("usage", `${method} has no option "${unknown}"`, NOT_DELIVERED);
+  const target = [check(method, "to", to, AUDIENCE, NOT_DELIVERED)].flat().join(",");
   return {
     message,
-    to: to === undefined || to === null ? undefined : [check(method, "to", to, AUDIENCE, NOT_DELIVERED)].flat().join(","),
+    to: target === "*" ? undefined : target,
     parallel: check(method, "parallel", parallel ?? DEFAULT_PARALLEL, PARALLEL, NOT_DELIVERED),
     keepsSlots: parallel !== undefined && parallel !== null,
     alive: Boolean(check(method, "alive", alive, FLAG, NOT_DELIVERED)),

@@ -85,7 +85,7 @@ describe("requestAll", { timeout }, () => {
   it("asks the cluster, a tag or a group", async () => {
     for (const each of Object.values(clients)) await each.listen(topic, (m) => m.json().n + m.headers.trace);
     const ask = (options) => summaries(query({ headers: { trace: "2" }, ttl: LIMIT, idempotent: true, ...options }, { n: "1" }));
-    for (const [to, nodes] of [[undefined, "abcd"], [null, "abcd"], ["@role=web", "bcd"]]) {
+    for (const [to, nodes] of [["*", "abcd"], ["@role=web", "bcd"]]) {
       assert.deepEqual((await ask({ to })).sort(), [...nodes].map((node) => `${node} 12`));
     }
     const waiting = ask({ to: `@${topic}`, wait: true });
@@ -98,6 +98,12 @@ describe("requestAll", { timeout }, () => {
     for (const node of "bcd") await clients[node].listen(topic, () => ++runs);
     const first = (await summaries(query({ key: topic }))).sort();
     assert.deepEqual([(await summaries(query({ key: topic }))).sort(), runs], [first, 3]);
+  });
+
+  it("needs a target", () => {
+    for (const options of [undefined, {}, { to: undefined }, { to: null }]) {
+      assert.throws(() => client.requestAll(topic, "ok", options), { code: "usage", outcome: NOT_DELIVERED, message: /"\*" for all nodes/ });
+    }
   });
 
   it("throws if the whole query fails", async () => {
@@ -214,7 +220,7 @@ describe("requestAll", { timeout }, () => {
 
   it("sends more large bodies than the window holds", async () => {
     await echo("abcd");
-    for (const results of await Promise.all(range(8).map(() => collect(query({ to: undefined }, BINARY))))) {
+    for (const results of await Promise.all(range(8).map(() => collect(query({ to: "*" }, BINARY))))) {
       assert.deepEqual(results.filter(({ reply }) => reply && Buffer.compare(reply.body, BINARY) === 0).map(({ node }) => node).sort(), [..."abcd"]);
     }
   });

@@ -13,7 +13,11 @@ for await (const r of p.requestAll("uptime", "", { to: "@role=web", parallel: 1,
   console.log(r.node, r.error ? r.error.exitCode ?? r.error.output?.length : r.reply.text);
 }
 // @ts-expect-error: a query has no owner.
-p.requestAll("uptime", "", { owner: "ada" });
+p.requestAll("uptime", "", { to: "*", owner: "ada" });
+// @ts-expect-error: a query needs a target.
+p.requestAll("uptime", "", { parallel: 1 });
+// @ts-expect-error: a query needs a target.
+p.requestAll("uptime");
 await listener.drain();
 
 const limits = p.map<number>("limits");

@@ -100,7 +100,7 @@ class Queries(QueryCase):
         for client in self.clients.values():
             await client.listen(self.topic, lambda m: m.json()["n"] + m.headers["trace"])
         options: dict[str, Any] = {"body": {"n": "1"}, "headers": {"trace": "2"}, "ttl": LIMIT, "idempotent": True}
-        for to, nodes in [(None, "abcd"), ("@role=web", "bcd")]:
+        for to, nodes in [("*", "abcd"), ("@role=web", "bcd")]:
             self.assertEqual(sorted(await summaries(self.query(to=to, **options))), [(node, "12") for node in nodes])
         waiting = asyncio.create_task(summaries(self.query(to="@" + self.topic, wait=True, **options)))
         await self.clients["c"].listen("other", print, group=self.topic)
@@ -131,6 +131,15 @@ class Queries(QueryCase):
         for _ in range(2):
             self.assertEqual(sorted(await summaries(self.query(key=self.topic))), [(node, "") for node in "bcd"])
         self.assertEqual(len(runs), 3)
+
+    async def test_query_needs_a_target(self) -> None:
+        blocking = parley.blocking.connect(agent="a", lazy=True)
+        self.addCleanup(blocking.close)
+        clients: list[Any] = [self.client, blocking]
+        for client in clients:
+            with self.subTest(client=type(client).__module__):
+                self.assertRaisesRegex(parley.UsageError, r'"\*" for all nodes', client.request_all, self.topic, to=None)
+                self.assertRaisesRegex(TypeError, "required keyword-only argument: 'to'", client.request_all, self.topic)
 
     async def test_failures_of_the_whole_query(self) -> None:
         wrong: list[tuple[str, Any]] = [
@@ -215,15 +224,15 @@ class Queries(QueryCase):
         await self.assert_not_asked("d", d)
         self.assertFalse(c.cancelled)
         c.opened.set()
-        results = await asyncio.to_thread(lambda: [summary(r) for r in client.request_all(self.topic, [1], parallel=1, timeout=LIMIT)])
+        results = await asyncio.to_thread(lambda: [summary(r) for r in client.request_all(self.topic, [1], to="*", parallel=1, timeout=LIMIT)])
         self.assertEqual(results, [("a", ("no_listener", NOT_DELIVERED)), ("b", "[1]"), ("c", "[1]"), ("d", "[1]")])
         self.assertRaises(parley.UsageError, client.request_all, self.topic, to="")
-        self.assertRaises(parley.UsageError, client.request_all, self.topic, headers={f"h{i}": "x" for i in range(16)})
+        self.assertRaises(parley.UsageError, client.request_all, self.topic, to="*", headers={f"h{i}": "x" for i in range(16)})
         self.assertRaises(parley.NoReceiverError, list, client.request_all(self.topic, to="@nobody", timeout=LIMIT))
 
     async def test_large_bodies_exceed_the_window(self) -> None:
         await self.echo("abcd")
-        for results in await asyncio.gather(*(collect(self.query(BINARY, to=None)) for _ in range(8))):
+        for results in await asyncio.gather(*(collect(self.query(BINARY, to="*")) for _ in range(8))):
             self.assertEqual(sorted(r.node for r in results if r.reply and r.reply.body == BINARY), list("abcd"))
 
     async def test_waiting_for_the_window_is_not_part_of_the_timeout(self) -> None:

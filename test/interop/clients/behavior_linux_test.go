@@ -7,6 +7,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -27,6 +28,7 @@ var behaviors = []struct {
 	{"shutdown during a handler", shutdownFinishesHandlers},
 	{"shutdown during a call", shutdownSettlesCalls},
 	{"policy denial", policyDenial},
+	{"query target", queryNeedsTarget},
 	{"burst", burstIsBounded},
 	{"poison job", poisonJobFailsAlone},
 }
@@ -189,6 +191,23 @@ func policyDenial(s *scenario) {
 	s.finishJobs(worker)
 	if worker.count("started", "denied request")+worker.count("started", "denied store") > 0 {
 		s.Error("a denied message was handled")
+	}
+}
+
+// A query without a target sends nothing, and its error says how to address all nodes.
+func queryNeedsTarget(s *scenario) {
+	s.startAgent()
+	d := s.startDriver()
+	d.listen("work")
+	advice := s.expect(d.call(order{Do: "query", Topic: "work", Name: "unset"}), notDelivered)
+	if !strings.Contains(advice, `"*" for all nodes`) && !strings.Contains(advice, "client.AllNodes") {
+		s.Errorf("the error does not say how to address all nodes: %s", advice)
+	}
+	if reply := s.expect(d.call(order{Do: "query", To: "*", Topic: "work", Name: "all"}), succeeded); reply != "all" {
+		s.Errorf("the reply is %q", reply)
+	}
+	if d.count("started", "unset") > 0 {
+		s.Error("the query without a target was handled")
 	}
 }
 

@@ -70,6 +70,9 @@ func (d *goDriver) call(ctx context.Context, o order) (string, error) {
 		reply, err := d.client.Request(ctx, o.To, o.Topic, body, client.Wait())
 		return string(reply), err
 	}
+	if o.Do == "query" {
+		return d.query(ctx, o, body)
+	}
 	options := []client.CallOption{client.KeepResult()}
 	if o.Key != "" {
 		options = append(options, client.Key(o.Key))
@@ -78,6 +81,17 @@ func (d *goDriver) call(ctx context.Context, o order) (string, error) {
 		options = append(options, client.Attempts(o.Attempts))
 	}
 	return d.client.Put(ctx, o.To, o.Topic, body, options...)
+}
+
+func (d *goDriver) query(ctx context.Context, o order, body []byte) (string, error) {
+	var replies []byte
+	for reply, err := range d.client.RequestAll(ctx, o.To, o.Topic, body) {
+		if err != nil {
+			return "", err
+		}
+		replies = append(replies, reply.Body...)
+	}
+	return string(replies), nil
 }
 
 func outcomeOf(err error) string {

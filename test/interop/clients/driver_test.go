@@ -27,6 +27,7 @@ const goLanguage Language = "go"
 //
 //	listen    handles Topic in the group To, with 32 slots
 //	request   sends a request, which waits for its receiver
+//	query     sends a request to all nodes of To, and joins their replies
 //	store     stores a job that keeps its result
 //	release   lets the running handler of Name return
 //	shutdown  closes the client gracefully
@@ -118,7 +119,7 @@ func (d *driver) await(kind, name string) event {
 	return d.seen(kind, name)[0]
 }
 
-// call makes a request or stores a job, and waits for the result.
+// call makes a request or a query, or stores a job, and waits for the result.
 func (d *driver) call(o order) event {
 	d.give(o)
 	return d.await("result", o.Name)

@@ -168,8 +168,8 @@ export interface SendOptions extends CallOptions {
 
 /** The options of `requestAll`. Those that `request` also has apply to each node's request, including `timeout`. */
 export interface RequestAllOptions extends Omit<SendOptions, "owner"> {
-  /** A group, including its "@", such as "@role=web", or node names. The default is all nodes, including the agent's own. */
-  to?: string | readonly string[];
+  /** A group, including its "@", such as "@role=web", node names, or "*" for all nodes, including the agent's own. */
+  to: string | readonly string[];
   /**
    * The maximum number of concurrent requests, from 1 to 1024. The default is 32. If it is set, a node whose outcome is
    * unknown keeps its slot until its handler has finished, and the query stops if the node cannot confirm that.
@@ -268,12 +268,12 @@ export interface Client {
   /** Sends a message, and returns the reply of its handler. */
   request(node: string, topic: string, body?: Body, options?: SendOptions): Promise<Reply>;
   /**
-   * Sends a request to all nodes, or to every node in the group `to`. Iterate over the result with "for await", which starts the query.
+   * Sends a request to every node of `to`. Iterate over the result with "for await", which starts the query.
    * It yields exactly one result for each node: first the nodes that are known to be unreachable, then the requests as they finish,
    * and finally the nodes that were skipped. Only a failure of the whole query, such as an empty group, throws.
    * Exiting the loop cancels the running requests.
    */
-  requestAll(topic: string, body?: Body, options?: RequestAllOptions): AsyncIterableIterator<NodeResult>;
+  requestAll(topic: string, body: Body, options: RequestAllOptions): AsyncIterableIterator<NodeResult>;
   /** Stores a message in the agent's outbox. The agent delivers it when the receiver is available, and retries if the handler fails. */
   outbox(node: string, topic: string, body?: Body, options?: OutboxOptions): Promise<Stored & Job>;
   /** Returns a handle for a job that was stored on the current agent, by any program. This does not contact the agent. */

@@ -134,11 +134,11 @@ class Client:
         result, reply = await self._connection.call("request", node, topic, encode_body(body, self._encode), timeout, more)
         return Reply(result.get("node", node), reply)
 
-    def request_all(self, topic: str, body: object = None, *, timeout: Timeout = DEFAULT_TIMEOUT,
-                    headers: Mapping[str, str] | None = None, to: Target = None, wait: bool = False, ttl: Seconds | None = None,
+    def request_all(self, topic: str, body: object = None, *, to: Target, timeout: Timeout = DEFAULT_TIMEOUT,
+                    headers: Mapping[str, str] | None = None, wait: bool = False, ttl: Seconds | None = None,
                     key: Key | None = None, idempotent: bool = False, parallel: int | None = None,
                     fail_fast: bool = False, alive: bool = False) -> AsyncGenerator[NodeResult, None]:
-        """Send a request to all nodes, including the agent's own, or to those of to: a group such as "@role=web", or names.
+        """Send a request to every node of to: a group such as "@role=web", names, or "*" for all nodes, including the agent's own.
 
         Iterate over the result with "async for", which starts the query. It yields exactly one NodeResult for each
         node: first the nodes that are known to be unreachable, then the requests as they finish, and finally the nodes

@@ -17,7 +17,7 @@ from ._messages import Reply
 from ._session import Frame, Result, Session
 from ._window import Lane
 
-Target = Union[str, Sequence[str], None]
+Target = Union[str, Sequence[str]]
 
 _DEFAULT_PARALLEL = 32
 _MAX_PARALLEL = 1024
@@ -31,12 +31,13 @@ _MIN_POLL_TIMEOUT = 5.0
 
 
 def _target(to: Target) -> str | None:
-    """Return the "to" field of the audience frame. The agent validates the names."""
-    if to is None:
+    """Return the "to" field of the audience frame, which is None for all nodes. The agent validates the names."""
+    if to == "*":
         return None
-    names = [text("to", name) for name in to] if isinstance(to, (list, tuple)) else [text("to", to)]
+    given = [to] if isinstance(to, str) else to
+    names = [text("to", name) for name in given] if isinstance(given, (list, tuple)) else []
     if not names or "" in names or len(names) > 1 and any(name.startswith("@") for name in names):
-        raise wrong("to", to, 'a group such as "@workers" or "@role=web", node names, or None for all nodes')
+        raise wrong("to", to, 'a group such as "@workers" or "@role=web", node names, or "*" for all nodes')
     return ",".join(names)
 
 

@@ -176,11 +176,11 @@ class Client:
         """
         return self._publish(topic, body, timeout=timeout, headers=headers, keep=keep, acked=acked, require=require, confirm=confirm)
 
-    def request_all(self, topic: str, body: object = None, *, timeout: Timeout = DEFAULT_TIMEOUT,
-                    headers: Mapping[str, str] | None = None, to: Target = None, wait: bool = False, ttl: Seconds | None = None,
+    def request_all(self, topic: str, body: object = None, *, to: Target, timeout: Timeout = DEFAULT_TIMEOUT,
+                    headers: Mapping[str, str] | None = None, wait: bool = False, ttl: Seconds | None = None,
                     key: Key | None = None, idempotent: bool = False, parallel: int | None = None,
                     fail_fast: bool = False, alive: bool = False) -> Generator[NodeResult, None, None]:
-        """Send a request to all nodes, or to those of to, and yield each node's result. See parley.Client.request_all.
+        """Send a request to every node of to, or to all nodes for "*", and yield each node's result. See parley.Client.request_all.
 
         Iterate with "for", which starts the query. Leaving the loop cancels the running requests; if you keep a
         reference to the iterator, call its close method.

@@ -30,16 +30,16 @@ func TestCallsOfAJoiningAgent(t *testing.T) {
 	r.agent.joining.Store(true)
 	wantNotReady := func(path string) {
 		t.Helper()
-		got := r.do("POST", path+"?timeout=20ms", "x")
+		got := r.do("POST", path, "x")
 		if got.status != 503 || got.fault(t).Outcome != api.NotDelivered || got.header.Get("Retry-After") == "" {
 			t.Errorf("%s: got %d %s, want 503 with Retry-After, not delivered", path, got.status, got.body)
 		}
 	}
 
 	// Before the join, these calls would succeed without reaching any node.
-	wantNotReady("/v1/broadcast")
-	wantNotReady("/v1/topics/news")
-	wantNotReady("/v1/request-all")
+	wantNotReady("/v1/broadcast?timeout=20ms")
+	wantNotReady("/v1/topics/news?timeout=20ms")
+	wantNotReady("/v1/request-all?to=*&timeout=20ms")
 	if asked := r.agent.recordedCalls(); len(asked) > 0 {
 		t.Errorf("got agent calls %q, want none", asked)
 	}
@@ -49,6 +49,6 @@ func TestCallsOfAJoiningAgent(t *testing.T) {
 	}
 	for _, code := range []api.Code{api.CodeUnknownNode, api.CodeEmptyGroup} {
 		r.agent.setErr(api.NewFault(code, api.NotDelivered, "there is none", nil))
-		wantNotReady("/v1/nodes/n/request")
+		wantNotReady("/v1/nodes/n/request?timeout=20ms")
 	}
 }

@@ -244,10 +244,15 @@ func TestOpenAPIResponses(t *testing.T) {
 	w.call("GET /v1/ws", 426, "", "")
 	for _, op := range append(messages, "POST "+pathRequestAll) {
 		_, path, _ := strings.Cut(op, " ")
-		w.checkResponse(op, r.doRaw("POST "+strings.Replace(path, "{node}", "n", 1)+" HTTP/1.1\r\n"+auth+"Content-Length: 2000000\r\n\r\n")) // 413
-		w.checkResponse(op, hasty.doRaw("POST "+strings.Replace(path, "{node}", "n", 1)+" HTTP/1.1\r\n"+auth+"Content-Length: 10\r\n\r\nx")) // 408
+		var query string
+		if path == pathRequestAll {
+			query = "?to=*"
+		}
+		path = strings.Replace(path, "{node}", "n", 1) + query
+		w.checkResponse(op, r.doRaw("POST "+path+" HTTP/1.1\r\n"+auth+"Content-Length: 2000000\r\n\r\n")) // 413
+		w.checkResponse(op, hasty.doRaw("POST "+path+" HTTP/1.1\r\n"+auth+"Content-Length: 10\r\n\r\nx")) // 408
 		testwait.For(t, "the memory is released", func() bool { return r.g.bodies.take(r.g.limits.bodies) })
-		w.call(op, 429, "", "x")
+		w.call(op, 429, query, "x")
 		r.g.bodies.give(r.g.limits.bodies)
 	}
 	// Errors for unknown paths and methods belong to no operation, so only their schema is checked.

@@ -100,7 +100,7 @@ func TestQueryWritesOneLineForEachNode(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, nil)
 	r.agent.reply = []byte("pong")
-	got := r.do("POST", pathRequestAll+"?parallel=1&topic=t", "ping", "Idempotency-Key: k")
+	got := r.do("POST", pathRequestAll+"?to=*&parallel=1&topic=t", "ping", "Idempotency-Key: k")
 	want := []string{"c NOT DELIVERED node_failed", "a handled", "b handled"}
 	if !slices.Equal(outcomesIn(t, got.body), want) || got.header.Get(headerNodes) != "3" || *repliesIn(t, got.body)[1].Body != "pong" {
 		t.Errorf("got %v and %s, want 3 nodes with the outcomes %q", got.header, got.body, want)
@@ -128,10 +128,27 @@ func TestQueryTakesNamesAndAlive(t *testing.T) {
 	}
 }
 
+func TestQueryNeedsATarget(t *testing.T) {
+	t.Parallel()
+	r := newRig(t, nil)
+	for _, query := range []string{"", "?topic=t", "?to="} {
+		got := r.do("POST", pathRequestAll+query, "x")
+		if got.status != 400 || got.fault(t).Outcome != api.NotDelivered || !strings.Contains(got.body, "to=* for all nodes") {
+			t.Errorf("%q: got %d %s, want 400, not delivered, and the advice to pass to=*", query, got.status, got.body)
+		}
+	}
+	if asked := r.agent.recordedCalls(); len(asked) > 0 {
+		t.Errorf("got agent calls %q, want none", asked)
+	}
+}
+
 func TestInvalidQueriesSendNothing(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, nil)
-	for _, query := range []string{"to=", "to=role%3Dweb", "parallel=", "parallel=0", "parallel=-1", "parallel=1025", "fail_fast=maybe", "fail_fast=", "owner=k", "timeout=0s", "topic=a&topic=b"} {
+	for _, query := range []string{"to=role%3Dweb", "parallel=", "parallel=0", "parallel=-1", "parallel=1025", "fail_fast=maybe", "fail_fast=", "owner=k", "timeout=0s", "topic=a&topic=b"} {
+		if !strings.HasPrefix(query, "to=") {
+			query += "&to=*"
+		}
 		if got := r.do("POST", pathRequestAll+"?"+query, "x"); got.status != 400 || got.fault(t).Outcome != api.NotDelivered {
 			t.Errorf("%s: got %d %s, want 400, not delivered", query, got.status, got.body)
 		}
@@ -173,7 +190,7 @@ func TestRunningQueryHoldsItsSlotsAndStopsWithItsToken(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, func(_ *HTTPConfig, l *limits) { l.queries = 1 })
 	r.agent.block = make(chan struct{})
-	resp, err := r.client.Do(r.request("POST", pathRequestAll+"?parallel=1&timeout=1h", ""))
+	resp, err := r.client.Do(r.request("POST", pathRequestAll+"?to=*&parallel=1&timeout=1h", ""))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -183,7 +200,7 @@ func TestRunningQueryHoldsItsSlotsAndStopsWithItsToken(t *testing.T) {
 		t.Fatalf("the first line did not arrive before the query finished: %q", lines.Text())
 	}
 	testwait.For(t, "the first request has started", func() bool { return len(r.agent.recordedCalls()) == 1 })
-	if got := r.do("POST", pathRequestAll+"?parallel=1", ""); got.status != http.StatusTooManyRequests {
+	if got := r.do("POST", pathRequestAll+"?to=*&parallel=1", ""); got.status != http.StatusTooManyRequests {
 		t.Errorf("second query: got %d %s, want 429", got.status, got.body)
 	}
 

@@ -21,12 +21,22 @@ async function handle({ text: name, body, signal }) {
   return body;
 }
 
+async function query(to, topic, body) {
+  let replies = "";
+  for await (const { reply, error } of client.requestAll(topic, body, { to, timeout })) {
+    if (error) throw error;
+    replies += reply.text;
+  }
+  return replies;
+}
+
 async function call({ do: method, name, to, topic, size, key, attempts }) {
   const body = size ? new Uint8Array(size) : name;
   try {
-    const value = method === "request"
-      ? (await client.request(to, topic, body, { wait: true, timeout })).text
-      : (await client.outbox(to, topic, body, { result: true, timeout, key, attempts })).id;
+    let value;
+    if (method === "request") value = (await client.request(to, topic, body, { wait: true, timeout })).text;
+    else if (method === "query") value = await query(to, topic, body);
+    else value = (await client.outbox(to, topic, body, { result: true, timeout, key, attempts })).id;
     report("result", name, { outcome: "ok", value });
   } catch (e) {
     report("result", name, { outcome: e.outcome, value: e.message, denied: e instanceof RefusedError });

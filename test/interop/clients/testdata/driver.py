@@ -27,6 +27,15 @@ async def handle(message):
     return message.body
 
 
+async def query(client, order, body):
+    replies = ""
+    async for result in client.request_all(order["topic"], body, to=order.get("to"), timeout=TIMEOUT):
+        if result.error:
+            raise result.error
+        replies += result.reply.text
+    return replies
+
+
 async def call(client, order):
     name = order["name"]
     body = bytes(order["size"]) if "size" in order else name
@@ -34,6 +43,8 @@ async def call(client, order):
         if order["do"] == "request":
             reply = await client.request(order["to"], order["topic"], body, wait=True, timeout=TIMEOUT)
             report("result", name, outcome="ok", value=reply.text)
+        elif order["do"] == "query":
+            report("result", name, outcome="ok", value=await query(client, order, body))
         else:
             options = {option: order[option] for option in ("key", "attempts") if option in order}
             job = await client.outbox(order["to"], order["topic"], body, result=True, timeout=TIMEOUT, **options)
