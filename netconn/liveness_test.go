@@ -113,8 +113,8 @@ func TestConnectionSurvivesShortPartition(t *testing.T) {
 func TestSlowConnectionIsNotTreatedAsLost(t *testing.T) {
 	testwait.Heavy(t)
 	simulate(t, func(t *testing.T, c *parleytest.Cluster) {
-		a, b := start(c, "a"), start(c, "b")
-		near, far := connect(t, a, b)
+		a := c.Start(parley.Config{Name: "a", Net: netconn.Config{Linger: time.Hour}}) // longer than the reader's pause
+		near, far := connect(t, a, start(c, "b"))
 		c.SetLink("a", "b", parleytest.Link{Rate: 64_000, RoundTrip: 300 * time.Millisecond, Buffer: 2 * time.Second})
 		data := conntest.Pattern(2 << 20)
 		go func() {
