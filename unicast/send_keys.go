@@ -26,7 +26,7 @@ func (m *Messenger) beginKeyed(env *codec.Envelope, owner string, isIdempotent b
 }
 
 func (m *Messenger) tooManyKeys(verb string) error {
-	return fmt.Errorf("%w: %s has %s its limit of %d idempotency keys within %v minutes (Config.MaxKeys), and accepts new keys as old ones expire",
+	return fmt.Errorf("%w: %s has %s its limit of %d idempotency keys within %v minutes, and accepts new keys as old ones expire (a Go program can raise Config.Mail.MaxKeys)",
 		ErrBusy, m.name, verb, m.cfg.MaxKeys, once.KeyRetention.Minutes())
 }
 

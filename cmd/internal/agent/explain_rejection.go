@@ -44,7 +44,7 @@ func (c failedCall) explainRejection() *api.Fault {
 	case errors.Is(err, cluster.ErrGossipBusy):
 		return c.because(api.CodeBusy, "the cluster's gossip bandwidth limit has been reached", api.Advise("try again in a moment, or use %s, which has no rate limit", api.OptionReliable))
 	case errors.Is(err, unicast.ErrBusy):
-		return c.because(api.CodeBusy, reason(err), api.Advise("try again in a moment"))
+		return c.because(api.CodeBusy, reason(err), api.Advise("try again later"))
 	}
 	return nil
 }

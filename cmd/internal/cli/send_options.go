@@ -42,7 +42,7 @@ func (o *messageOptions) ttlFlag(f *command.Flags) {
 }
 
 func (o *messageOptions) keyFlag(f *command.Flags) {
-	f.String(&o.to.Key, "idempotency-key", "deduplicate by `KEY`: a repeat within ten minutes is not handled again").NotEmpty()
+	f.String(&o.to.Key, "idempotency-key", "deduplicate by `KEY`: a repeat within ten minutes is not handled again, unless both nodes have restarted").NotEmpty()
 }
 
 func (o *messageOptions) idempotentFlag(f *command.Flags) {
