@@ -11,42 +11,41 @@ import (
 
 // This file decides whether a node that has met no other node is a cluster of one, or has yet to find its cluster.
 
-func (a nodeAPI) CheckJoined() error { return a.n.joiner.checkJoined() }
+func (a nodeAPI) CheckJoined() error { return a.n.checkJoined() }
 
 // checkJoined returns a *wiring.NotJoinedError if the node expects other nodes, and has met none since it started.
-func (j *joiner) checkJoined() error {
-	if j.node.view.hasMetPeer() {
+func (n *Node) checkJoined() error {
+	if n.view.hasMetPeer() {
 		return nil
 	}
-	j.node.mu.RLock()
-	defer j.node.mu.RUnlock()
-	return j.checkJoinedLocked()
+	n.mu.RLock()
+	defer n.mu.RUnlock()
+	return n.checkJoinedLocked()
 }
 
-// Node.mu is held.
-func (j *joiner) checkJoinedLocked() error {
-	if j.node.view.hasMetPeer() {
+// n.mu is held.
+func (n *Node) checkJoinedLocked() error {
+	if n.view.hasMetPeer() {
 		return nil
 	}
-	if seeds := j.seeds.Others(); len(seeds) > 0 {
+	if seeds := n.joiner.seeds.Others(); len(seeds) > 0 {
 		return &wiring.NotJoinedError{Expected: seeds, AreSeeds: true}
 	}
-	if members := j.expectedMembersLocked(); len(members) > 0 {
+	if members := n.expectedMembersLocked(); len(members) > 0 {
 		return &wiring.NotJoinedError{Expected: members}
 	}
 	return nil
 }
 
 // expectedMembersLocked returns the members that the node remembers from before its restart, unless they have left. A
-// node that is no issuer also expects the issuers, even if it remembers nobody. Node.mu is held.
-func (j *joiner) expectedMembersLocked() (names []string) {
-	n := j.node
+// node that is no issuer also expects the issuers, even if it remembers nobody. n.mu is held.
+func (n *Node) expectedMembersLocked() (names []string) {
 	for r := range n.table.Listed() {
 		if r.Status == roster.Failed && !r.Leaf && !isRevoked(r) {
 			names = append(names, r.Name)
 		}
 	}
-	for name, p := range j.absent.peers {
+	for name, p := range n.joiner.absent.peers {
 		if len(p.Addrs) > 0 && (p.Status == peercache.StatusAlive || p.Status == peercache.StatusFailed) && n.table.Current(name) == nil {
 			names = append(names, name)
 		}

@@ -102,7 +102,7 @@ func (j *joiner) rejoin() {
 
 func (j *joiner) retry(ctx context.Context) redial.Round {
 	n := j.node
-	if j.checkJoined() != nil && n.sharing.joins.Load() == 0 {
+	if n.checkJoined() != nil && n.sharing.joins.Load() == 0 {
 		defer n.sharing.beginJoin()() // a state must not count as synced while the member list is still arriving
 	}
 	n.homes.forgetUnlisted()

@@ -35,7 +35,7 @@ func (unansweredError) AwaitsHome() {}
 func (d *demand) gapLocked(target string, isAnswered bool) *LookupError {
 	n := d.node
 	isHomeless := n.homes.isHomelessLocked()
-	notJoined := n.joiner.checkJoinedLocked()
+	notJoined := n.checkJoinedLocked()
 	switch {
 	case isHomeless && !isAnswered && time.Since(n.homes.lostAt) <= n.presence.grace():
 		// The leaf has just started or is changing homes, so the reader should wait for the next home.

@@ -32,14 +32,13 @@ func (c *catalog) prefetchAfterJoin(ctx context.Context) {
 	_ = n.FetchServices(ctx, "", "") // reads report whatever is still missing
 }
 
-// keepsUp reports whether every pending fetch is for a change that gossip has only just delivered. Such a fetch adds one
-// round trip to the delay of gossip, so a group's last known members are still a valid answer. That is not true of the
-// records that a node receives when it joins, or requests from its homes.
-func (c *catalog) keepsUp() bool {
-	n := c.node
+// keepsUpWithServices reports whether every pending fetch is for a change that gossip has only just delivered. Such a
+// fetch adds one round trip to the delay of gossip, so a group's last known members are still a valid answer. That is
+// not true of the records that a node receives when it joins, or requests from its homes.
+func (n *Node) keepsUpWithServices() bool {
 	n.mu.RLock()
 	defer n.mu.RUnlock()
-	return c.prefetches() && !n.demand.isActiveLocked() && time.Since(n.view.joinedAt) > n.settings.profile.dial
+	return n.catalog.prefetches() && !n.demand.isActiveLocked() && time.Since(n.view.joinedAt) > n.settings.profile.dial
 }
 
 func isPast(due time.Time) bool { return !due.IsZero() && !time.Now().Before(due) }

@@ -135,7 +135,7 @@ func (n *Node) GroupMembers(group string) ([]string, error) {
 		// This node may not know all of the group's nodes. If the cause is that it has no home, report that only after
 		// pending service fetches are overdue, because it may still reach nodes on its local network.
 		return names, gap
-	case missing != nil && (len(names) == 0 || time.Now().Before(due) && !n.catalog.keepsUp()):
+	case missing != nil && (len(names) == 0 || time.Now().Before(due) && !n.keepsUpWithServices()):
 		// A pending fetch may still find more group members.
 		return names, missing
 	case len(claiming) == 0:

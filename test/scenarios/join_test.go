@@ -205,20 +205,21 @@ func TestNodeThatIsItsOnlySeedIsTheWholeCluster(t *testing.T) {
 
 func TestRestartedNodeExpectsTheMembersThatItRemembers(t *testing.T) {
 	simulate(t, func(t *testing.T, c *parleytest.Cluster) {
-		first := parley.Config{Name: "first", DataDir: t.TempDir()}
+		first := answersWithName("first")
+		first.DataDir = t.TempDir()
 		c.Start(first)
 		c.Start(parley.Config{Name: "second"})
 		c.Converge()
 		c.Stop("first")
-		c.Stop("second")
+		c.Kill("second")
 
 		n := c.Start(first)
 		if err := n.Broadcast.BestEffort("who", nil); !errors.Is(err, cluster.ErrNotFetched) {
 			t.Errorf("got %v, want %v", err, cluster.ErrNotFetched)
 		}
 		observer := c.Start(parley.Config{Name: "observer", Cluster: cluster.Config{Observer: true}})
-		if r, _ := parley.Broadcast(t.Context(), observer, "who", 0, parley.AliveOnly); r.Unreached["*"] == nil {
-			t.Errorf("an observer got %+v, want an entry for the nodes that it could not look up", r)
+		if r, err := parley.Broadcast(t.Context(), observer, "who", 0, parley.AliveOnly); err == nil || r.Unreached["*"] == nil {
+			t.Errorf("an observer got %+v and %v, want an error for the nodes that it could not look up", r, err)
 		}
 		_, err := n.Cluster.Forget("second")
 		must(t, err)

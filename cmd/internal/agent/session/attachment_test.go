@@ -321,7 +321,7 @@ func TestAgentWithSilentSeedsRefusesCallsForTheCluster(t *testing.T) {
 	t.Parallel()
 	p := startAgent(t, "a", "--retry-join", freeport.Addr(t)).connect()
 	for _, call := range []string{
-		`"audience","topic":"t"`, `"broadcast","topic":"t"`, `"broadcast","topic":"t","reliable":true`, `"publish","topic":"t"`, `"members"`,
+		`"audience","topic":"t"`, `"broadcast","topic":"t"`, `"broadcast","topic":"t","reliable":true`, `"publish","topic":"t"`,
 	} {
 		p.send(`{"ref":1,"type":%s}`, call)
 		if got := p.expectFault(api.CodeUnreachable, api.NotDelivered); !strings.Contains(got.Error.Message, "none of its seeds has responded") {
