@@ -81,6 +81,8 @@ func clampDelay(asked time.Duration) time.Duration {
 type FullError struct {
 	What              string // "messages", "keys" or "results" (all measured in bytes), or "receivers"
 	Used, Size, Limit int64  // the amount in use, the amount that the message needs, and the maximum
+
+	unread ID // for "results", a job whose result is unread
 }
 
 const (
@@ -102,7 +104,11 @@ func (e *FullError) Error() string {
 	case fullOfKeys:
 		usage += " for the idempotency keys of the last hour"
 	case fullOfResults:
-		return "the outbox has no space for more results from this receiver until earlier ones are read or expire: " + usage + " for unread results"
+		usage += " for unread results"
+		if e.unread != (ID{}) {
+			usage += ", such as that of " + e.unread.String()
+		}
+		return "the outbox has no space for more results from this receiver until earlier ones are read or expire: " + usage
 	}
 	if e.Used+e.Size <= e.Limit {
 		return fmt.Sprintf("the outbox is full for this receiver: %s, and the rest is reserved for receivers that use less", usage)

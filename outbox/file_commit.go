@@ -55,8 +55,7 @@ type totals struct {
 	used     int64   // size of all queued and delayed messages
 	pending  uint64  // number of queued messages
 	dead     uint64  // number of dead letters, including damaged ones
-	deadSize int64   // size of the dead letters in the file
-	deadUsed int64   // the part of deadSize that counts toward Config.MaxBytes
+	deadSize int64   // size of the dead letters in the file; see countDeadBytes
 	expiry   instant // earliest TTL expiry, or 0
 
 	keys      int
@@ -66,7 +65,7 @@ type totals struct {
 	delayed      uint64
 	due          int64 // earliest record.begin of a delayed job, or 0
 	results      uint64
-	outputs      uint64 // number of job results that contain a handler's output
+	unread       uint64 // number of results that have not been read
 	resultsSize  int64
 	unreadSize   int64   // the part of resultsSize that must not be evicted
 	oldestResult instant // 0 if there are no results

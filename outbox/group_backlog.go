@@ -16,7 +16,8 @@ const (
 	maxFeeds = 1024 // backlogs per group that can wait for a member concurrently; others are queued
 	// maxProbes is the number of consecutive deferrals after which a whole topic backs off. It also limits the topic's
 	// concurrent attempts while the deferrals continue.
-	maxProbes = 16
+	maxProbes    = 16
+	awaitedTasks = 16 // tasks beyond maxTasks that only awaited messages can use
 )
 
 // A topicState holds the backlogs and the backoff of one topic in a pool. Each topic has one topicState for new
@@ -46,6 +47,7 @@ type backlogKey struct {
 	avoid          string // sorted names of the members to avoid
 	crashSensitive bool
 	suspect        bool // the messages must run in isolation; see crashState
+	awaited        bool // see promoteAwaited
 }
 
 // A backlog lists a topic's messages that are ready to send and have the same routing constraints. It offers them to
@@ -61,11 +63,12 @@ type backlog struct {
 }
 
 type dueMessage struct {
-	seq            uint64
+	seq, jobID     uint64
 	size           int
 	crashSensitive bool
 	crashes        crashState
 	result         bool // a caller may be waiting for the result
+	awaited        bool // see promoteAwaited
 }
 
 type openFeed struct {
@@ -82,7 +85,7 @@ func (p *pool) topicStateLocked(key topicKey) *topicState {
 }
 
 func (ts *topicState) backlogOf(m dueMessage, avoid []string) *backlog {
-	key := backlogKey{strings.Join(slices.Sorted(slices.Values(avoid)), " "), m.crashSensitive, m.crashes.needsIsolation()}
+	key := backlogKey{strings.Join(slices.Sorted(slices.Values(avoid)), " "), m.crashSensitive, m.crashes.needsIsolation(), m.awaited}
 	if ts.backlogs[key] == nil {
 		ts.backlogs[key] = &backlog{key: key, topicState: ts, avoid: slices.Clone(avoid)}
 	}
@@ -112,7 +115,7 @@ func (p *pool) insertLocked(b *backlog, at int, m dueMessage) {
 func (p *pool) offerLocked(b *backlog) {
 	ts := b.topicState
 	due := len(b.messages)
-	if ts.backoffTimer != nil || ts.unrecorded > 0 || p.ended {
+	if ts.backoffTimer != nil || ts.unrecorded > 0 && !b.key.awaited || p.ended {
 		due = 0
 	} else if ts.rejections > maxProbes {
 		due = min(due, maxProbes-ts.tasks)
@@ -120,8 +123,8 @@ func (p *pool) offerLocked(b *backlog) {
 	if b.key.suspect {
 		due = min(due, p.suspectsAllowedLocked())
 	}
-	allowed := min(due, p.o.cfg.maxTasks-p.tasks)
-	if b.supply == nil && (p.feeds == maxFeeds || b.blocked) {
+	allowed := min(due, p.freeTasksLocked(b))
+	if b.supply == nil && (p.feeds == maxFeeds || b.blocked && !b.key.awaited) {
 		allowed = 0
 	}
 	if allowed > 0 {
@@ -136,6 +139,45 @@ func (p *pool) offerLocked(b *backlog) {
 	}
 	if len(b.messages) == 0 && ts.backlogs[b.key] == b {
 		delete(ts.backlogs, b.key)
+	}
+}
+
+func (p *pool) freeTasksLocked(b *backlog) int {
+	if b.key.awaited {
+		return p.o.cfg.maxTasks + awaitedTasks - p.tasks
+	}
+	return p.o.cfg.maxTasks - p.tasks
+}
+
+// promoteAwaited moves the messages that callers are waiting for to backlogs that unrecorded results do not block.
+// Such a caller may read no other result until it has this one. The backlogs are searched at most once per
+// recordInterval.
+func (p *pool) promoteAwaited() {
+	p.o.mu.Lock()
+	defer p.o.mu.Unlock()
+	if len(p.o.watched) == 0 || time.Since(p.promotedAt) < recordInterval {
+		return
+	}
+	p.promotedAt = time.Now()
+	for _, ts := range p.topics {
+		for _, b := range ts.backlogs {
+			if b.key.awaited {
+				continue
+			}
+			var awaited []dueMessage
+			b.messages = slices.DeleteFunc(b.messages, func(m dueMessage) bool {
+				if m.awaited = p.o.watched[ID{p.q.node, m.jobID}] != nil; m.awaited {
+					awaited = append(awaited, m)
+				}
+				return m.awaited
+			})
+			for _, m := range awaited {
+				b.bytes -= m.size
+				p.due--
+				p.pushLocked(ts.backlogOf(m, b.avoid), m)
+			}
+			p.offerLocked(b)
+		}
 	}
 }
 
@@ -184,7 +226,7 @@ func (p *pool) pull(b *backlog, s *openFeed, claim wiring.Claim) {
 	o.mu.Lock()
 	var t *task
 	s.offered--
-	if !p.ended && p.tasks < o.cfg.maxTasks && (!b.key.suspect || p.admitSuspectLocked(claim.Member())) {
+	if !p.ended && p.freeTasksLocked(b) > 0 && (!b.key.suspect || p.admitSuspectLocked(claim.Member())) {
 		t = p.bindOldestLocked(b)
 	}
 	p.refreshLocked(b.topicState)

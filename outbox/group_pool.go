@@ -1,6 +1,7 @@
 package outbox
 
 import (
+	"cmp"
 	"context"
 	"log/slog"
 	"slices"
@@ -61,6 +62,7 @@ type pool struct {
 	isolation isolation
 
 	serverRejectedAt time.Time // see countsAsFailure
+	promotedAt       time.Time // see promoteAwaited
 }
 
 func (o *Outbox) deliverToGroup(q *queue) {
@@ -142,7 +144,7 @@ func (p *pool) scan() error {
 			r, _ := s.decode() // a damaged record is dead-lettered by its task
 			a := readAssignment(tx, id)
 			p.add(dueMessage{
-				seq: id.Seq, size: len(s.value), result: r.result,
+				seq: id.Seq, jobID: cmp.Or(r.jobID, id.Seq), size: len(s.value), result: r.result,
 				crashSensitive: o.isCrashSensitive(&r, a), crashes: a.crashes,
 			}, &r, a)
 			p.scanned = id.Seq

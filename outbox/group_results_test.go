@@ -1,12 +1,14 @@
 package outbox_test
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"testing"
 	"time"
 
 	"github.com/parley-mesh/parley/outbox"
+	"github.com/parley-mesh/parley/unicast"
 )
 
 func TestGroupResultsWaitForSpace(t *testing.T) {
@@ -31,4 +33,39 @@ func TestGroupResultsWaitForSpace(t *testing.T) {
 			}
 		}
 	})
+}
+
+func TestAwaitedJobPassesUnreadResults(t *testing.T) {
+	for _, first := range []string{"slow", "delayed", "retried"} {
+		t.Run(first, func(t *testing.T) {
+			onFarm(t, func(t *testing.T, f *farm) {
+				f.restartFront(outbox.Config{MaxResultBytes: 3000})
+				opts := outbox.Options{Result: true}
+				if first == "delayed" {
+					opts.At = time.Now().Add(20 * time.Second)
+				}
+				ids := []outbox.ID{f.put("@workers", "job", first, opts)}
+				for i := range 40 {
+					ids = append(ids, f.put("@workers", "job", fmt.Sprint(i), outbox.Options{Result: true}))
+				}
+				f.worker("w1", 4, func(ctx context.Context, m unicast.Message) error {
+					switch body := string(m.Body); {
+					case body == "slow":
+						return takes(20*time.Second)(ctx, m)
+					case first == "retried" && len(f.ran(body)) == 1, body == "retried" && len(f.ran(body)) < 8:
+						return errors.New("failed")
+					}
+					return takes(time.Second)(ctx, m)
+				})
+				time.Sleep(30 * time.Second)
+				ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+				defer cancel()
+				for _, id := range ids {
+					if j, err := f.front.Wait(ctx, id); j.Result == nil {
+						t.Fatalf("Wait = %+v, %v, want a result", j, err)
+					}
+				}
+			})
+		})
+	}
 }

@@ -188,6 +188,12 @@ func (o *Outbox) watch(id ID) *watchers {
 	return o.watched[id]
 }
 
+func (o *Outbox) isAwaited(id ID) bool {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	return o.watched[id] != nil
+}
+
 func (o *Outbox) unwatch(id ID, w *watchers) {
 	o.mu.Lock()
 	defer o.mu.Unlock()

@@ -106,10 +106,8 @@ func (c *change) countResult(key, value []byte, sign int64) {
 	c.results += uint64(sign)
 	size, kind := sign*resultCost(key, value), evictableShare
 	c.resultsSize += size
-	if hasOutput(value) {
-		c.outputs += uint64(sign)
-	}
 	if isUnread(c.tx, key, value) {
+		c.unread += uint64(sign)
 		c.unreadSize += size
 		kind = unreadShare
 	}

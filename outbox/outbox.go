@@ -95,6 +95,7 @@ type Outbox struct {
 	// These fields are used only by the committing goroutine.
 	reclaimRounds int
 	evicted       evictionCursors
+	lastUnread    ID   // see findUnread
 	hasHistory    bool // the file is not new, so sequence numbers for an unknown receiver must not start at 1
 
 	mu      sync.Mutex

@@ -42,6 +42,8 @@ type queue struct {
 	unanswered    unanswered
 	saveUpTo      uint64 // set by Open to the last message in this node's own queue; see saveUnanswered
 
+	warnedOfResults time.Time // used only by the committing goroutine; see admitResultOf
+
 	linkState // not guarded by Outbox.mu
 }
 

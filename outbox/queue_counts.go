@@ -35,11 +35,10 @@ func (c *change) countDead(node string, delta int64) {
 	c.unqueued.add(node, unqueuedCount{dead: delta})
 }
 
-// countDeadBytes adds a value of bucketDeadLetters to the totals if sign is 1, and subtracts it if sign is -1. Only the
-// original record counts toward Config.MaxBytes, so a backlog that fails takes no more space from other receivers.
+// countDeadBytes adds a value of bucketDeadLetters to the totals if sign is 1, and subtracts it if sign is -1. It omits
+// the fixed header, so that a letter without a text counts as much as its message did.
 func (c *change) countDeadBytes(node string, letter []byte, sign int64) {
-	used := sign * store.Cost(recordSizeIn(letter))
-	c.deadUsed += used
-	c.deadSize += sign * store.Cost(len(letter))
-	c.shares.add(deadShare, node, used)
+	size := sign * store.Cost(max(len(letter)-deadLetterHeader, 0))
+	c.deadSize += size
+	c.shares.add(deadShare, node, size)
 }

@@ -15,7 +15,7 @@ func checkUnqueuedCounts(t testing.TB, o *Outbox) {
 	if delayed != o.delayed || dead != o.dead {
 		t.Errorf("the outbox has %d delayed jobs and %d dead letters, but its receivers have %+v", o.delayed, o.dead, o.unqueued)
 	}
-	for kind, total := range map[shareKind]int64{keyShare: o.keysSize, deadShare: o.deadUsed, unreadShare: o.unreadSize, evictableShare: o.resultsSize - o.unreadSize} {
+	for kind, total := range map[shareKind]int64{keyShare: o.keysSize, deadShare: o.deadSize, unreadShare: o.unreadSize, evictableShare: o.resultsSize - o.unreadSize} {
 		for _, s := range o.shares[kind] {
 			total -= s
 		}

@@ -67,16 +67,8 @@ func decodeDeadLetter(id ID, value []byte) (deadLetter, error) {
 	}
 	b = b[19:]
 	a.text, a.value = string(b[:min(n, len(b))]), b[min(n, len(b)):]
+	a.text = cmp.Or(a.text, "the outbox had no space for the details")
 	return a, nil
-}
-
-// recordSizeIn returns the size of the original record in an encoded dead letter, without verifying it.
-func recordSizeIn(letter []byte) int {
-	if len(letter) < deadLetterHeader {
-		return len(letter)
-	}
-	text := int(binary.BigEndian.Uint16(letter[deadLetterHeader-2:]))
-	return max(len(letter)-deadLetterHeader-text, 0)
 }
 
 func (c *change) makeDeadLetter(s stored, reason Reason, text string) {
@@ -131,6 +123,9 @@ func (c *change) storeDeadLetter(id ID, a deadLetter) ID {
 		id.Seq = number<<32 + n // a damaged key collides with an existing dead letter
 	}
 	a.order = number
+	if !c.hasSpaceForText(id.Node, &a) {
+		a.text = ""
+	}
 	v := a.encode(id)
 	dead.Put(idKey(id), v)
 	order.Put(store.SeqKey(number), idKey(id))

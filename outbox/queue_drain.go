@@ -22,8 +22,9 @@ func (o *Outbox) refusePuts(ctx context.Context) (resume func(), err error) {
 }
 
 func (o *Outbox) contents() wiring.OutboxContents {
+	o.commitReads(1) // for the next call
 	disabled, remedy, _ := o.condition()
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	return wiring.OutboxContents{Waiting: o.pending, Delayed: o.delayed, Dead: o.dead, Results: o.outputs, Disabled: disabled, Remedy: remedy}
+	return wiring.OutboxContents{Waiting: o.pending, Delayed: o.delayed, Dead: o.dead, Results: o.unread, Disabled: disabled, Remedy: remedy}
 }

@@ -1,6 +1,8 @@
 package outbox
 
 import (
+	"errors"
+	"log/slog"
 	"slices"
 	"time"
 
@@ -9,7 +11,7 @@ import (
 )
 
 // This file keeps the records of finished jobs within Config.MaxResultBytes. It tracks which results have been read,
-// and evicts only those and the records without a result. change.admitResult limits the unread ones.
+// and evicts only those and the records without a result. It limits the unread ones by refusing more.
 
 // readMark is the value in bucketResultTimes of a result that has been read. Other entries have no value. A mark in the
 // result itself would mean rewriting its body.
@@ -70,11 +72,11 @@ func (c *change) saveReads() {
 }
 
 // takeReads removes and returns the reads that the next commit must save. It shortens readGrace if there are many
-// reads, or if new jobs could soon be refused.
+// reads, during a drain, or if new jobs could soon be refused.
 func (o *Outbox) takeReads() []resultRead {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	isUrgent := o.closed || o.unreadSize > o.cfg.MaxResultBytes/2
+	isUrgent := o.closed || o.drains.Load() > 0 || o.unreadSize > o.cfg.MaxResultBytes/2
 	n := max(len(o.reads)-commitOps, 0)
 	for n < len(o.reads) && (isUrgent || time.Since(o.reads[n].time) >= readGrace) {
 		n++
@@ -82,6 +84,56 @@ func (o *Outbox) takeReads() []resultRead {
 	due := o.reads[:n]
 	o.reads = o.reads[n:]
 	return due
+}
+
+// admitResult returns a *FullError if the unread results of node have used up its share. It ignores the size of the
+// next result, which Put cannot know, so that Put refuses jobs whenever their results would have to wait.
+func (c *change) admitResult(node string) error {
+	err := checkShare(fullOfResults, c.share(unreadShare, node), 1, c.unreadSize, c.o.cfg.MaxResultBytes)
+	if full, ok := errors.AsType[*FullError](err); ok {
+		full.unread = c.findUnread()
+	}
+	return err
+}
+
+// admitResultOf applies admitResult to the result of a handled message, unless the message has been removed. After an
+// error, the message stays queued and its receiver keeps the result, as on a full disk.
+//
+// A caller that waits for this job may read no other result first, so an awaited result can exceed the share. It can
+// also exceed the limit slightly, since the last ordinary result may have done so.
+func (c *change) admitResultOf(seqID ID) error {
+	o, err := c.o, c.admitResult(seqID.Node)
+	if err == nil {
+		return nil
+	}
+	s := queued(c.tx, seqID)
+	if s.value == nil || o.isAwaited(s.jobID()) && c.unreadSize-o.cfg.MaxResultBytes < 2*int64(o.cfg.MaxMessage) {
+		return nil
+	}
+	if q := o.queues[seqID.Node]; q != nil && time.Since(q.warnedOfResults) > time.Hour {
+		q.warnedOfResults = time.Now()
+		c.log(o.log.Warn, "a result cannot be recorded, and blocks later messages", slog.String("id", s.jobID().String()), slog.Any("err", err))
+	}
+	return err
+}
+
+// findUnread returns a job of the receiver with the most unread results, or a zero ID if there are none. It continues
+// from its previous answer, so that repeated refusals do not scan the results that have been read.
+func (c *change) findUnread() ID {
+	first := ID{Node: c.largestShare(unreadShare)}
+	for _, from := range []ID{c.o.lastUnread, first} {
+		for k, v := range c.tx.Bucket(bucketResults).Pairs(idKey(from)) {
+			id, _ := parseIDKey(k)
+			if id.Node != first.Node {
+				break
+			}
+			if isUnread(c.tx, k, v) {
+				c.o.lastUnread = id
+				return id
+			}
+		}
+	}
+	return ID{}
 }
 
 // evictResults makes space for a record of the given size. It leaves a tenth of the limit to the evictable records, so

@@ -1,6 +1,7 @@
 package outbox
 
 import (
+	"log/slog"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -76,7 +77,10 @@ func TestUnreadResultsRefuseOnlyTheJobsThatWouldAddMore(t *testing.T) {
 func TestResultsOfAcceptedJobsWaitForSpace(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newNetwork()
-		o := w.node("node1").open(t, t.TempDir(), forResults)
+		var log strings.Builder
+		cfg := forResults
+		cfg.Logger = slog.New(slog.NewTextHandler(&log, nil))
+		o := w.node("node1").open(t, t.TempDir(), cfg)
 		ids := putForResults(t, o, "node2", 40)
 		w.maxBody = 2000 // keeps the replies small too
 		b := w.node("node2").inbox(t, "", echo)
@@ -90,6 +94,41 @@ func TestResultsOfAcceptedJobsWaitForSpace(t *testing.T) {
 		wantResults(t, o, ids)
 		if s := b.Stats(); s.Handled != 40 {
 			t.Errorf("inbox stats = %+v, want each job handled once", s)
+		}
+		o.Close()
+		if strings.Count(log.String(), "unread results") != 1 {
+			t.Errorf("want one warning about unread results in the log:\n%s", &log)
+		}
+	})
+}
+
+func TestRefusalNamesAnUnreadResult(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newNetwork()
+		o := w.node("node1").open(t, t.TempDir(), forResults)
+		w.node("node2").inbox(t, "", echo)
+		for _, id := range fillWithResults(t, o, "node2")[:3] {
+			if _, err := o.Put(t.Context(), "node2", "topic", nil, Options{Result: true}); err == nil || !strings.Contains(err.Error(), id.String()) {
+				t.Fatalf("Put = %v, want an error that names %v", err, id)
+			}
+			wantResults(t, o, []ID{id})
+			fillWithResults(t, o, "node2")
+		}
+	})
+}
+
+func TestWaitingWithoutReadingKeepsResultsBounded(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w, cfg := newNetwork(), forResults
+		cfg.MaxMessage, w.maxBody = 1000, 2000
+		o := w.node("node1").open(t, t.TempDir(), cfg)
+		for _, id := range putForResults(t, o, "node2", 40) {
+			go o.awaitJob(t.Context(), id)
+		}
+		w.node("node2").inbox(t, "", echo)
+		time.Sleep(time.Minute)
+		if s := o.Stats(); s.ResultBytes > 15_000 {
+			t.Errorf("stats = %+v, want ResultBytes near the limit", s)
 		}
 	})
 }

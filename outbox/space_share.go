@@ -1,5 +1,7 @@
 package outbox
 
+import "github.com/parley-mesh/parley/outbox/internal/store"
+
 // This file divides the outbox's limits among its receivers, so that one receiver cannot exhaust them for the others.
 
 // maxShareRatio is how many bytes of a limit a receiver may use for each byte that stays free. One receiver can therefore
@@ -67,12 +69,24 @@ func (c *change) largestShare(kind shareKind) (largest string) {
 	return largest
 }
 
-func (c *change) admitMessage(node string, size int64) error {
+// messageShare returns the bytes of Config.MaxBytes that node uses.
+func (c *change) messageShare(node string) int64 {
 	own := c.share(delayedShare, node) + c.share(deadShare, node)
 	if st := c.state(node); st != nil {
 		own += int64(st.bytes)
 	}
-	return checkShare(fullOfMessages, own, size, c.used+c.deadUsed, c.o.cfg.MaxBytes)
+	return own
+}
+
+func (c *change) admitMessage(node string, size int64) error {
+	return checkShare(fullOfMessages, c.messageShare(node), size, c.used+c.deadSize, c.o.cfg.MaxBytes)
+}
+
+// hasSpaceForText reports whether a new dead letter may keep its text. A failure cannot be refused, so the texts of a
+// full share may take about half of the space that it leaves to the other receivers.
+func (c *change) hasSpaceForText(node string, a *deadLetter) bool {
+	size := store.Cost(len(a.value) + len(a.text))
+	return (c.messageShare(node)+size)/(2*maxShareRatio) <= c.o.cfg.MaxBytes-c.used-c.deadSize-size
 }
 
 // mayReserveLocked applies the check of admitMessage early, before an op is queued. That bounds the memory of queued
@@ -82,20 +96,5 @@ func (o *Outbox) mayReserveLocked(node string, size int64) error {
 	if q := o.queues[node]; q != nil {
 		own += int64(q.state.bytes)
 	}
-	return checkShare(fullOfMessages, own, size, o.used+o.deadUsed+o.reserved, o.cfg.MaxBytes)
-}
-
-// admitResult returns a *FullError if the unread results of node have used up its share. It ignores the size of the
-// next result, which Put cannot know, so that Put refuses jobs whenever their results would have to wait.
-func (c *change) admitResult(node string) error {
-	return checkShare(fullOfResults, c.share(unreadShare, node), 1, c.unreadSize, c.o.cfg.MaxResultBytes)
-}
-
-// admitResultOf applies admitResult to the result of a handled message, unless the message has been removed. After an
-// error, the message stays queued and its receiver keeps the result, as on a full disk.
-func (c *change) admitResultOf(seqID ID) error {
-	if err := c.admitResult(seqID.Node); err != nil && queued(c.tx, seqID).value != nil {
-		return err
-	}
-	return nil
+	return checkShare(fullOfMessages, own, size, o.used+o.deadSize+o.reserved, o.cfg.MaxBytes)
 }

@@ -1,6 +1,7 @@
 package outbox
 
 import (
+	"context"
 	"errors"
 	"strings"
 	"testing"
@@ -111,8 +112,27 @@ func TestFailedBacklogLeavesSpaceForOthers(t *testing.T) {
 		_ = putUntilFull(t, o, "images", Options{TTL: time.Second})
 		before := o.Stats()
 		time.Sleep(2 * time.Second)
-		if s := o.Stats(); s.Dead != before.Pending || s.DeadBytes != before.PendingBytes {
-			t.Errorf("stats = %+v, want %d dead letters of %d bytes", s, before.Pending, before.PendingBytes)
+		if s := o.Stats(); s.Dead != before.Pending || s.DeadBytes <= before.PendingBytes {
+			t.Errorf("stats = %+v, want %d dead letters of more than %d bytes", s, before.Pending, before.PendingBytes)
+		}
+		put(t, o, "payments", strings.Repeat("x", 400))
+	})
+}
+
+func TestErrorsOfDeadLettersStayWithinTheLimit(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const limit = 20_000
+		w, text := newNetwork(), strings.Repeat("e", 400)
+		o := w.node("node1").open(t, t.TempDir(), Config{noSync: true, MaxBytes: limit})
+		_ = putUntilFull(t, o, "images", Options{Attempts: 1})
+		w.node("images").inbox(t, "", func(context.Context, *Tx, Message) error { return errors.New(text) })
+		flush(t, o)
+		letters, _, _ := o.deadLetterPage("images", ID{})
+		if first, last := letters[0].Text, letters[len(letters)-1].Text; !strings.Contains(first, text) || !strings.Contains(last, "no space") {
+			t.Errorf("the first error is %q and the last %q, want only the first to be kept", first, last)
+		}
+		if o.deadSize > limit {
+			t.Errorf("the dead letters use %d bytes, want at most %d", o.deadSize, limit)
 		}
 		put(t, o, "payments", strings.Repeat("x", 800))
 	})

@@ -73,7 +73,7 @@ func (o *Outbox) Stats() Stats {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	s.Pending, s.PendingBytes = o.pending, uint64(o.used)
-	s.Dead, s.DeadBytes = o.dead, uint64(o.deadUsed)
+	s.Dead, s.DeadBytes = o.dead, uint64(o.deadSize)
 	s.Delayed, s.Results, s.ResultBytes = o.delayed, o.results, uint64(o.resultsSize)
 	s.Keys = uint64(o.keys)
 	for _, q := range o.queues {
@@ -125,7 +125,7 @@ func (a outboxAPI) Usage() []meter.Limit {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	return []meter.Limit{
-		meter.Bytes("outbox_bytes", o.used+o.deadUsed, o.cfg.MaxBytes, "Config.Outbox.MaxBytes"),
+		meter.Bytes("outbox_bytes", o.used+o.deadSize, o.cfg.MaxBytes, "Config.Outbox.MaxBytes"),
 		meter.Bytes("result_bytes", o.unreadSize, o.cfg.MaxResultBytes, "Config.Outbox.MaxResultBytes"),
 		meter.Bytes("idempotency_key_bytes", o.keysSize, o.cfg.maxKeyBytes, "Config.Outbox.MaxBytes"),
 		meter.Count("outbox_receivers", int(s.Receivers), maxReceivers, ""),

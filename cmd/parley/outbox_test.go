@@ -212,8 +212,8 @@ func TestOutboxVerbs(t *testing.T) {
 	if !strings.HasPrefix(table, "ID ") || strings.Count(table, "\n") != 4 || !strings.Contains(table, "node8/1  expired  default  5 ") {
 		t.Errorf("got table\n%s\nwant 3 rows with node8/1 expired", table)
 	}
-	if got := h.must("info"); !strings.Contains(got, "2 messages for 2 nodes") || !strings.Contains(got, "1 set aside") {
-		t.Errorf("info lacks 2 waiting messages and 1 set aside:\n%s", got)
+	if got := h.must("info"); !strings.Contains(got, "2 messages for 2 nodes") || !strings.Contains(got, "1 dead letter") {
+		t.Errorf("info lacks 2 waiting messages and 1 dead letter:\n%s", got)
 	}
 	if got := h.must("info", "--json"); !strings.Contains(got, `"waiting":2`) || !strings.Contains(got, `"puts":3`) || !strings.Contains(got, `"inbox":{`) {
 		t.Errorf("info --json lacks the outbox and inbox counters:\n%s", got)

@@ -14,7 +14,7 @@ type OutboxContents struct {
 	Waiting uint64 // includes running jobs
 	Delayed uint64
 	Dead    uint64
-	Results uint64 // handler results, whether or not they were fetched
+	Results uint64 // unread results
 
 	// Disabled and Remedy are as in outbox.Stats. If they are set, the counts are unreliable.
 	Disabled, Remedy string

@@ -14,7 +14,10 @@ import (
 	"github.com/parley-mesh/parley/internal/text/display"
 )
 
-const drainInterval = 200 * time.Millisecond
+const (
+	drainInterval = 200 * time.Millisecond
+	drainReadTime = 3 * drainInterval // how long callers that are already waiting have to read the last results
+)
 
 // OutboxContents counts what the agent's outboxes store. It also works after the agent has stopped.
 func (a *Agent) OutboxContents() api.OutboxContents {
@@ -34,8 +37,9 @@ func (a *Agent) OutboxContents() api.OutboxContents {
 
 // Drain refuses new jobs, waits until the stored ones are delivered, and then stops the agent as Leave does.
 //
-// The drain fails if ctx is done or timeout expires before all jobs are delivered, if dead letters remain, or if an
-// outbox is disabled. The agent then keeps running and accepts jobs again. The timeout does not apply to the shutdown.
+// The drain fails if ctx is done or timeout expires before all jobs are delivered, if dead letters or unread
+// results remain, or if an outbox is disabled. The agent then keeps running and accepts jobs again. The timeout does
+// not apply to the shutdown.
 func (a *Agent) Drain(ctx context.Context, timeout time.Duration) iter.Seq2[api.DrainProgress, error] {
 	return func(yield func(api.DrainProgress, error) bool) {
 		ctx, cancel := context.WithTimeout(ctx, timeout)
@@ -77,14 +81,19 @@ func (a *Agent) emptyOutboxes(ctx context.Context, report func(api.OutboxContent
 	// report can block if the client process is suspended, so resume accepting jobs as soon as ctx is done.
 	keepRefusing := context.AfterFunc(ctx, resume)
 
-	b := a.OutboxContents()
-	for b.Undelivered() > 0 && b.Disabled == "" && ctx.Err() == nil && !a.stopped.Load() {
+	b, readBy := a.OutboxContents(), time.Now().Add(drainReadTime)
+	for b.Disabled == "" && ctx.Err() == nil && !a.stopped.Load() {
+		if b.Undelivered() > 0 {
+			readBy = time.Now().Add(drainInterval + drainReadTime)
+		} else if b.Results == 0 || time.Now().After(readBy) {
+			break
+		}
 		report(b)
 		await.Sleep(ctx, drainInterval)
 		b = a.OutboxContents()
 	}
 	// New jobs are refused and there are no dead letters to retry, so the outboxes will stay empty.
-	if b.Undelivered()+b.Dead == 0 && b.Disabled == "" && keepRefusing() {
+	if b.Undelivered()+b.Dead+b.Results == 0 && b.Disabled == "" && keepRefusing() {
 		return nil
 	}
 	resume()
@@ -115,7 +124,6 @@ func (a *Agent) refuseJobs(ctx context.Context) (resume func(), err error) {
 
 func (a *Agent) drainFault(ctx context.Context, b api.OutboxContents) *api.Fault {
 	name := display.Word(a.Cluster.Name())
-	b.Results = 0 // stored results do not block a drain
 	var holding string
 	if counts := b.Counts(); counts != "" {
 		holding = " with " + counts + " in the outbox"
@@ -136,9 +144,22 @@ func (a *Agent) drainFault(ctx context.Context, b api.OutboxContents) *api.Fault
 	case b.Undelivered() == 0 && b.Dead > 0:
 		code = api.CodeJobFailed
 		message = fmt.Sprintf(`the drain ended%s; %s %s. Retry or remove what "parley outbox ls --dead" lists, or leave without --drain`, holding, name, state)
+	case b.Undelivered() == 0 && b.Results > 0 && ctx.Err() == nil:
+		code = api.CodeJobFailed
+		message = fmt.Sprintf(`the drain ended%s; %s %s. Fetch each result, as in "parley outbox result %s", or leave without --drain`, holding, name, state, a.findUnread(ctx))
 	case errors.Is(ctx.Err(), context.DeadlineExceeded):
 		code = api.CodeTimeout
 		message = fmt.Sprintf(`the drain timed out%s; %s %s. See why with "parley outbox ls", or increase --timeout`, holding, name, state)
 	}
 	return api.NewFault(code, "", message, ctx.Err())
+}
+
+// findUnread returns the ID of a job with an unread result, or a placeholder.
+func (a *Agent) findUnread(ctx context.Context) string {
+	for _, box := range a.outboxes() {
+		if id := friend.Of(box).FindUnread(ctx); id.Seq != 0 {
+			return id.String()
+		}
+	}
+	return "ID"
 }

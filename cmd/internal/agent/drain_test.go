@@ -16,6 +16,7 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/internal/wiring"
+	"github.com/parley-mesh/parley/outbox"
 )
 
 // startWithJob starts an agent, and stores a job that the agent itself handles by running command.
@@ -57,7 +58,7 @@ func wantInService(t *testing.T, a *Agent) {
 }
 
 func TestDrainDeliversDelayedJobsAndLeaves(t *testing.T) {
-	a, id := startWithJob(t, "echo done", api.JobOptions{Delay: time.Hour, KeepResult: true})
+	a, id := startWithJob(t, "echo done", api.JobOptions{Delay: time.Hour})
 	var last api.DrainProgress
 	for p, err := range a.Drain(t.Context(), testwait.Limit) {
 		if err != nil {
@@ -77,8 +78,8 @@ func TestDrainDeliversDelayedJobsAndLeaves(t *testing.T) {
 			}
 		}
 	}
-	if last.Phase != api.DrainLeft || !strings.Contains(last.Warning(), "holds 1 job result;") {
-		t.Errorf("got final progress %+v, want DrainLeft with a warning about 1 job result", last)
+	if last.Phase != api.DrainLeft || last.Warning() != "" {
+		t.Errorf("got final progress %+v, want DrainLeft without a warning", last)
 	}
 }
 
@@ -102,6 +103,26 @@ func TestDrainKeepsDeadLetters(t *testing.T) {
 	a, _ := startWithJob(t, "exit 65", api.JobOptions{})
 	wantFailedDrain(t, a, time.Hour, api.CodeJobFailed, "1 dead letter", func() {})
 	wantInService(t, a)
+}
+
+func TestDrainKeepsUnreadResults(t *testing.T) {
+	a, id := startWithJob(t, "echo done", api.JobOptions{KeepResult: true})
+	wantFailedDrain(t, a, time.Hour, api.CodeJobFailed, "parley outbox result "+id, func() {})
+	if _, err := a.Job(t.Context(), api.JobCall{ID: id, ReadsResult: true}); err != nil {
+		t.Fatal(err)
+	}
+	for p, err := range a.Drain(t.Context(), testwait.Limit) {
+		if err != nil || p.Results > 0 {
+			t.Fatalf("after the read: got %+v, %v", p, err)
+		}
+	}
+}
+
+func TestFullOutboxAdvisesRemovingDeadLetters(t *testing.T) {
+	advice := adviseOnFull(&outbox.FullError{What: "messages"}).String()
+	if !strings.Contains(advice, "| xargs -r parley outbox rm") || strings.HasPrefix(advice, "wait") {
+		t.Errorf("got %q, want a command that removes many dead letters", advice)
+	}
 }
 
 func TestDrainFailsIfTheAgentIsStopped(t *testing.T) {

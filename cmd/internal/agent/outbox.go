@@ -81,7 +81,7 @@ func (a *Agent) outboxInfo() *api.OutboxInfo {
 	}
 	limit := preset.OutboxBytes * uint64(len(a.outboxes()))
 	return &api.OutboxInfo{
-		Waiting: s.Pending, Receivers: s.Receivers, Bytes: s.PendingBytes, Limit: limit, SetAside: s.Dead,
+		Waiting: s.Pending, Receivers: s.Receivers, Bytes: s.PendingBytes + s.DeadBytes, Limit: limit, SetAside: s.Dead,
 		Delayed: s.Delayed, Results: s.Results, ResultBytes: s.ResultBytes,
 	}
 }

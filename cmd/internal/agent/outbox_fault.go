@@ -124,7 +124,8 @@ func adviseOnFull(full *outbox.FullError) api.Advice {
 	case "results":
 		return api.Advise("fetch them with %s, shorten the --keep-results of the outbox's agent, or send without %s", api.Command("outbox result"), api.OptionResult)
 	}
-	return api.Advise("wait for messages to be delivered, or list them and the dead letters with %s and remove some with %s", api.Command("outbox ls"), api.Command("outbox rm"))
+	const removeAll = api.CommandsOnly(`. To remove all dead letters of a receiver, run: parley outbox ls --dead --node RECEIVER --json | jq -r '.id|@sh' | xargs -r parley outbox rm`)
+	return api.Advise("retry or remove any dead letters that %s lists, or let the waiting messages be delivered%s", api.Command("outbox ls --dead"), removeAll)
 }
 
 func atPath(err error) string {

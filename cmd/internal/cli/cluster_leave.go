@@ -17,13 +17,13 @@ func leaveCommand() *command.Command {
 		Description: `The agent finishes the messages in flight, leaves the cluster, and exits with code 0. Other
 nodes list it as left, not as failed. When this command returns, you can start the agent again.
 Unless you set --timeout, the command waits for as long as the agent's --grace requires.
-It reports any messages and results that remain in the outbox on disk.
+It reports any messages that remain in the outbox on disk.
 
 Use --drain before you delete a machine. The agent then refuses new jobs, fails its readiness
 check, and delivers all stored messages, including delayed ones, before it leaves. --timeout
-limits that delivery, and defaults to 5m. If the time runs out, dead letters remain, or you
-interrupt the command, the agent keeps running and accepts jobs again. A drain covers a shared
-outbox only on its single host.`,
+limits that delivery, and defaults to 5m. If the time runs out, dead letters or unread results
+remain, or you interrupt the command, the agent keeps running and accepts jobs again. A drain
+covers a shared outbox only on its single host.`,
 		Examples: `
 $ parley leave
 $ parley leave --agent node2`,

@@ -59,7 +59,6 @@ func followDrain(ctx context.Context, c *command.Invocation, a *admin.Client, ti
 			return p.OutboxContents, err
 		}
 		watchdog.Reset(drainSilence)
-		p.Results = 0 // the drain does not wait for results
 		latest = p
 		switch {
 		case p == shown:

@@ -3,6 +3,7 @@ package cli
 import (
 	"cmp"
 	"context"
+	"strings"
 
 	"github.com/parley-mesh/parley/cmd/internal/agent/admin"
 	"github.com/parley-mesh/parley/cmd/internal/cli/command"
@@ -72,7 +73,8 @@ $ parley outbox show node2/17 --json`,
 running, the receiver stops the handler, and the output reports that.` + manyIDs,
 				Examples: `
 $ parley outbox rm node2/17
-$ parley outbox rm node2/17 node2/18`,
+$ parley outbox rm node2/17 node2/18
+$ parley outbox ls --dead --node node2 --json | jq -r '.id|@sh' | xargs -r parley outbox rm`,
 				Options: command.New[outboxRemoveOptions],
 			},
 			{
@@ -206,20 +208,19 @@ func checkMessageIDs(ids []string) error {
 }
 
 func outboxText(o api.OutboxInfo) string {
-	waiting := sprintf("%s for %s", counted(int(o.Waiting), "message"), counted(int(o.Receivers), "node"))
-	delayed := counted(int(o.Delayed), "delayed job")
-	size := sprintf(", %d bytes of %d", o.Bytes, o.Limit)
-	text := "empty"
-	switch {
-	case o.Waiting > 0 && o.Delayed > 0:
-		text = waiting + " and " + delayed + size
-	case o.Waiting > 0:
-		text = waiting + size
-	case o.Delayed > 0:
-		text = delayed + size
+	var parts []string
+	if o.Waiting > 0 {
+		parts = append(parts, sprintf("%s for %s", counted(int(o.Waiting), "message"), counted(int(o.Receivers), "node")))
+	}
+	if o.Delayed > 0 {
+		parts = append(parts, counted(int(o.Delayed), "delayed job"))
 	}
 	if o.SetAside > 0 {
-		text += sprintf("; %d set aside", o.SetAside)
+		parts = append(parts, counted(int(o.SetAside), "dead letter"))
+	}
+	text := "empty"
+	if parts != nil {
+		text = sprintf("%s, %d bytes of %d", strings.Join(parts, " and "), o.Bytes, o.Limit)
 	}
 	if o.Results > 0 {
 		text += sprintf("; %s kept in %d bytes", counted(int(o.Results), "finished job"), o.ResultBytes)

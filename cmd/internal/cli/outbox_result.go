@@ -14,8 +14,9 @@ func outboxResultCommand() *command.Command {
 	return &command.Command{
 		Name: "result", Summary: "wait for a job and print its result", Args: "ID", MinArgs: 1, MaxArgs: 1,
 		Description: `Prints the handler's reply to a job sent with "parley send --outbox --result". Any process
-on the sending node, or on a node that shares its outbox, can read the result repeatedly until
---keep-results expires. The command keeps waiting across an agent restart. The exit code is:
+on the sending node, or on a node that shares its outbox, can read the result until
+--keep-results expires. After the first read, the outbox may evict it earlier to make space.
+The command keeps waiting across an agent restart. The exit code is:
 
    0  done, with a result
    6  done, without a result

@@ -12,7 +12,7 @@ type OutboxContents struct {
 	Waiting  uint64 `json:"waiting,omitempty"` // includes running jobs
 	Delayed  uint64 `json:"delayed,omitempty"`
 	Dead     uint64 `json:"dead,omitempty"`
-	Results  uint64 `json:"results,omitempty"`  // stored job results, including those already fetched
+	Results  uint64 `json:"results,omitempty"`  // unread results
 	Disabled string `json:"disabled,omitempty"` // why an outbox cannot be counted, and the remedy
 	DataDir  string `json:"data_dir,omitempty"`
 }
@@ -29,7 +29,7 @@ func (b OutboxContents) Counts() string {
 	add(b.Waiting, "waiting message")
 	add(b.Delayed, "delayed job")
 	add(b.Dead, "dead letter")
-	add(b.Results, "job result")
+	add(b.Results, "unread result")
 	return strings.Join(counts, ", ")
 }
 
@@ -43,8 +43,6 @@ func (b OutboxContents) Warning() string {
 		advice = `delivery resumes when the agent restarts. Before you delete this disk, restart the agent and run "parley leave --drain"`
 	case b.Dead > 0:
 		advice = `before you delete this disk, restart the agent and review "parley outbox ls --dead"`
-	case b.Results > 0:
-		advice = "if a program has yet to fetch its result, restart the agent"
 	default:
 		return ""
 	}
