@@ -158,7 +158,10 @@ func TestIdleOutboxSavesReadsAfterTheirGrace(t *testing.T) {
 		wantJob(t, o, id, JobDone)
 		for _, want := range []bool{true, false} {
 			storeResult(t, o, ID{"node3", firstJobID}, jobResult{})
-			if isUnread := o.shares[unreadShare]["node2"] > 0; isUnread != want {
+			o.mu.Lock()
+			isUnread := o.shares[unreadShare]["node2"] > 0
+			o.mu.Unlock()
+			if isUnread != want {
 				t.Errorf("unread = %v, want %v", isUnread, want)
 			}
 			time.Sleep(readGrace + 2*clockCheckInterval)
