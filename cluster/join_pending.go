@@ -28,13 +28,15 @@ func (n *Node) checkJoinedLocked() error {
 	if n.view.hasMetPeer() {
 		return nil
 	}
-	if seeds := n.joiner.seeds.Others(); len(seeds) > 0 {
-		return &wiring.NotJoinedError{Expected: seeds, AreSeeds: true}
+	expected := n.joiner.seeds.Others()
+	areSeeds := len(expected) > 0
+	if !areSeeds {
+		expected = n.expectedMembersLocked()
 	}
-	if members := n.expectedMembersLocked(); len(members) > 0 {
-		return &wiring.NotJoinedError{Expected: members}
+	if len(expected) == 0 {
+		return nil
 	}
-	return nil
+	return &wiring.NotJoinedError{Expected: expected, AreSeeds: areSeeds, IsNew: n.joiner.isNew}
 }
 
 // expectedMembersLocked returns the members that the node remembers from before its restart, unless they have left. A

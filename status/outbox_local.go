@@ -3,6 +3,7 @@ package status
 import (
 	"cmp"
 	"context"
+	"errors"
 
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/friend"
@@ -48,10 +49,9 @@ func (r *Reporter) findOutboxServer(ctx context.Context) (down string) {
 	return cmp.Or(node.FindMemberOffering(ctx, replication.Service), down)
 }
 
-// hasNeverJoined reports whether the node has seeds, but neither knows nor remembers another member. A node that has
-// been in its cluster before may store jobs while it is offline.
+// hasNeverJoined reports whether the node expects a cluster that it has never reached. A node that has been in its
+// cluster before may store jobs while it is offline.
 func (r *Reporter) hasNeverJoined() bool {
-	node := r.parts.Cluster
-	s := node.Stats()
-	return friend.Of(node).CheckJoined() != nil && s.Left+s.Failed == 0 && len(node.Missing()) == 0
+	notJoined, ok := errors.AsType[*wiring.NotJoinedError](friend.Of(r.parts.Cluster).CheckJoined())
+	return ok && notJoined.IsNew
 }

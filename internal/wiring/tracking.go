@@ -72,6 +72,7 @@ func (g ObserverGap) Error() string { return string(g) }
 type NotJoinedError struct {
 	Expected []string // the node's seeds or, if it has none, the members that it remembers
 	AreSeeds bool
+	IsNew    bool // the node remembers no other node from an earlier run
 }
 
 // Reason describes the state without a remedy.
