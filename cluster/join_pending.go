@@ -39,8 +39,8 @@ func (n *Node) checkJoinedLocked() error {
 	return &wiring.NotJoinedError{Expected: expected, AreSeeds: areSeeds, IsNew: n.joiner.isNew}
 }
 
-// expectedMembersLocked returns the members that the node remembers from before its restart, unless they have left. A
-// node that is no issuer also expects the issuers, even if it remembers nobody. n.mu is held.
+// expectedMembersLocked returns the members that the node remembers from before its restart, unless they have left. It
+// also returns the other issuers, which a node that is no issuer expects even if it remembers nobody. n.mu is held.
 func (n *Node) expectedMembersLocked() (names []string) {
 	for r := range n.table.Listed() {
 		if r.Status == roster.Failed && !r.Leaf && !isRevoked(r) {
@@ -53,8 +53,12 @@ func (n *Node) expectedMembersLocked() (names []string) {
 		}
 	}
 	if n.identity != nil {
-		if issuers := friend.Of(n.identity).Charter.State().Issuers(); !slices.Contains(issuers, n.name) {
-			names = append(names, slices.DeleteFunc(issuers, n.isForgottenLocked)...)
+		issuers := friend.Of(n.identity).Charter.State().Issuers()
+		isIssuer := slices.Contains(issuers, n.name)
+		for _, name := range issuers {
+			if name != n.name && !n.isForgottenLocked(name) && (!isIssuer || n.joiner.remembersLocked(name)) {
+				names = append(names, name)
+			}
 		}
 	}
 	slices.Sort(names)

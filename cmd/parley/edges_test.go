@@ -61,7 +61,7 @@ func TestAgentWithSilentSeedsClaimsNothing(t *testing.T) {
 		"send b x", "trace b", "trace b --dry-run", "members", "broadcast x", "broadcast --reliable --alive x",
 		"request --all --to * x", "publish t x", "publish --acked t x",
 	} {
-		h.fails(2, []string{"NOT DELIVERED", "none of its seeds has responded"}, append(strings.Fields(call), "--agent", "a")...)
+		h.wantOutput(2, []string{"NOT DELIVERED", "none of its seeds has responded"}, append(strings.Fields(call), "--agent", "a")...)
 	}
 	for _, call := range []string{"map get flags k", "map get flags k --wait", "map ls flags"} {
 		h.timesOut([]string{"has not caught up"}, append(strings.Fields(call), "--agent", "a", "--timeout", "200ms")...)

@@ -13,6 +13,7 @@ import (
 	"testing"
 
 	"github.com/parley-mesh/parley/internal/auth/charter"
+	"github.com/parley-mesh/parley/internal/testutil/freeport"
 )
 
 // runs starts a command that runs an agent, and waits until the agent is ready.
@@ -154,4 +155,11 @@ func TestInitKeepsInvitationsOutOfItsLog(t *testing.T) {
 	if charter.HasInvitation(p.Err()) {
 		t.Errorf("the log contains an invitation: %s", p.Err())
 	}
+}
+
+// The first pod on Kubernetes has the other pods as its seeds, and must enroll them before any seed can respond.
+func TestIssuerWithSilentSeedsInvitesAndEnrolls(t *testing.T) {
+	h := newHost(t)
+	h.runs("host1", "init", "host1", "--retry-join", freeport.Addr(t)).awaitStderr("alone so far")
+	h.runs("host2", "agent", "--join", h.invitation("host2")).awaitStderr("joined")
 }

@@ -75,7 +75,7 @@ func TestMapAtAReaderWithoutAWriter(t *testing.T) {
 		code int
 		says string
 	}{
-		{"ls flags", 0, "has not caught up"},
+		{"ls flags", 5, "has not caught up"},
 		{"ls flags --wait", 5, "has not caught up"},
 		{"get flags k", 5, "other copies may"},
 		{"set flags k 1", 8, `"node:reader write flags"`},

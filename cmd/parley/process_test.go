@@ -310,7 +310,11 @@ func (h *host) pair() (one, two *node) {
 // status returns the status that an agent reports for a node.
 func (h *host) status(agent, node string) string {
 	h.t.Helper()
-	for line := range strings.Lines(h.must("members", "--agent", agent, "--json")) {
+	r := h.do("members", "--agent", agent, "--json")
+	if r.code != 0 && !strings.Contains(r.err, "has not joined") {
+		h.t.Fatalf("members of %s: %+v", agent, r)
+	}
+	for line := range strings.Lines(r.out) {
 		var m struct{ Name, Status string }
 		if err := json.Unmarshal([]byte(line), &m); err != nil {
 			h.t.Fatalf("%q: %v", line, err)

@@ -93,7 +93,7 @@ func (u *mapUse) await(ctx context.Context) (api.MapState, error) {
 	}
 	findsNothing := u.kind == frame.TypeMapGet && u.Get(u.key) == nil || u.kind == frame.TypeMapList && u.IsEmpty()
 	if findsNothing && u.IsBehind() {
-		why := state.Warning + ". This copy has no such entry, but others may"
+		why := state.Warning + ". It has no such entry, but other copies may"
 		return state, api.Explain(api.CodeTimeout, "", why, api.Advise("try again with %s, and see %s", api.OptionWait, api.Command("doctor")), nil)
 	}
 	return state, nil
