@@ -95,7 +95,7 @@ func newStage(h *host, verb, script string) *stage {
 	s := &stage{host: h, addresses: map[string]string{"0.0.0.0:7946": "127.0.0.1:0"}}
 	s.installProgram()
 	s.env = append(s.env, "PARLEY_PRINT=", "PARLEY_PROFILE=")
-	if verb == "" {
+	if matches(`^(|context|trace)$`, verb) {
 		s.env = append(s.env, "PARLEY_PRINT=on") // a reader's agents run in terminals, where they print
 	}
 	if verb == "sp surveyor" {
@@ -134,6 +134,9 @@ func newStage(h *host, verb, script string) *stage {
 		if verb == "request" {
 			s.must("tags", "set", "--agent", "node1", "role=web")
 			s.listen("node1", "--exec", "cat")
+		}
+		if verb == "publish" {
+			s.subscriber("node1", "config.new")
 		}
 		if verb == "outbox result" {
 			s.listen("node1", "--group", "workers", "--exec", "cat")
