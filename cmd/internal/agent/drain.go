@@ -144,9 +144,9 @@ func (a *Agent) drainFault(ctx context.Context, b api.OutboxContents) *api.Fault
 	case b.Undelivered() == 0 && b.Dead > 0:
 		code = api.CodeJobFailed
 		message = fmt.Sprintf(`the drain ended%s; %s %s. Retry or remove what "parley outbox ls --dead" lists, or leave without --drain`, holding, name, state)
-	case b.Undelivered() == 0 && b.Results > 0 && ctx.Err() == nil:
+	case b.Undelivered() == 0 && b.Results > 0 && !errors.Is(ctx.Err(), context.Canceled):
 		code = api.CodeJobFailed
-		message = fmt.Sprintf(`the drain ended%s; %s %s. Fetch each result, as in "parley outbox result %s", or leave without --drain`, holding, name, state, a.findUnread(ctx))
+		message = fmt.Sprintf(`the drain ended%s; %s %s. Fetch each result, as in "parley outbox result %s". If nothing needs them, leave without --drain`, holding, name, state, a.findUnread(a.ctx))
 	case errors.Is(ctx.Err(), context.DeadlineExceeded):
 		code = api.CodeTimeout
 		message = fmt.Sprintf(`the drain timed out%s; %s %s. See why with "parley outbox ls", or increase --timeout`, holding, name, state)

@@ -108,6 +108,9 @@ func TestDrainKeepsDeadLetters(t *testing.T) {
 func TestDrainKeepsUnreadResults(t *testing.T) {
 	a, id := startWithJob(t, "echo done", api.JobOptions{KeepResult: true})
 	wantFailedDrain(t, a, time.Hour, api.CodeJobFailed, "parley outbox result "+id, func() {})
+	if warning := a.OutboxContents().Warning(); !strings.Contains(warning, "1 unread result") {
+		t.Errorf("a plain leave would warn %q, want the unread result", warning)
+	}
 	if _, err := a.Job(t.Context(), api.JobCall{ID: id, ReadsResult: true}); err != nil {
 		t.Fatal(err)
 	}

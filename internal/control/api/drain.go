@@ -43,6 +43,8 @@ func (b OutboxContents) Warning() string {
 		advice = `delivery resumes when the agent restarts. Before you delete this disk, restart the agent and run "parley leave --drain"`
 	case b.Dead > 0:
 		advice = `before you delete this disk, restart the agent and review "parley outbox ls --dead"`
+	case b.Results > 0:
+		advice = "if a program has yet to fetch them, restart the agent"
 	default:
 		return ""
 	}
