@@ -155,7 +155,7 @@ func TestSleepingLeafIsLikeAFailedMember(t *testing.T) {
 					_, _, rotated := from.Keys.Rotate(ctx)
 					subscription, err := from.Topics.Subscribe("other", func(context.Context, pubsub.Message) error { return nil })
 					must(t, err)
-					outcomes[i] = append(outcomes[i], fmt.Sprint(published, broadcast, rotated, subscription.Known(ctx)))
+					outcomes[i] = append(outcomes[i], fmt.Sprint(published, errors.Is(broadcast, cluster.ErrFailed), rotated, subscription.Known(ctx)))
 				}
 			})
 		}

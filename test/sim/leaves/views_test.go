@@ -281,9 +281,12 @@ func (v *view) checkMembers() {
 }
 
 // checkBestEffort verifies the number of receivers that the agent reports: none if it is cut off, and otherwise all
-// live nodes.
+// live nodes. A leaf that has never reached another node refuses the broadcast.
 func (v *view) checkBestEffort() {
-	must(v.t, v.caller.Broadcast.BestEffort("gossip", nil))
+	hasJoined := !v.kind.isCutOff || v.kind.knowsNeighbor
+	if err := v.caller.Broadcast.BestEffort("gossip", nil); (err == nil) != hasJoined || wiring.IsNotJoined(err) == hasJoined {
+		v.t.Errorf("best-effort broadcast: got %v; joined: %t", err, hasJoined)
+	}
 	time.Sleep(3 * time.Second)
 	isCutOff := wiring.LeafTrackerOf(v.caller.Cluster).IsCutOff()
 	for _, n := range []*node{v.hub, v.neighbor, v.target} {
