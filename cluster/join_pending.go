@@ -4,7 +4,6 @@ import (
 	"slices"
 
 	"github.com/parley-mesh/parley/cluster/internal/peercache"
-	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/wiring"
 )
@@ -28,39 +27,49 @@ func (n *Node) checkJoinedLocked() error {
 	if n.view.hasMetPeer() {
 		return nil
 	}
-	expected := n.joiner.seeds.Others()
+	j, issuers := n.joiner, n.otherIssuers()
+	// A new node with other issuers was invited. The first node must not expect its charter's seeds, which are its own
+	// addresses although it may not recognize them, for example behind NAT.
+	isInvited := j.peerCache.IsNew() && len(issuers) > 0
+	expected := j.seeds.Others(isInvited)
 	areSeeds := len(expected) > 0
 	if !areSeeds {
-		expected = n.expectedMembersLocked()
+		expected = n.rememberedMembersLocked(issuers)
 	}
 	if len(expected) == 0 {
 		return nil
 	}
-	return &wiring.NotJoinedError{Expected: expected, AreSeeds: areSeeds, IsNew: n.joiner.isNew}
+	return &wiring.NotJoinedError{Expected: expected, AreSeeds: areSeeds, IsNew: j.peerCache.IsNew()}
 }
 
-// expectedMembersLocked returns the members that the node remembers from before its restart, unless they have left. It
-// also returns the other issuers, which a node that is no issuer expects even if it remembers nobody. n.mu is held.
-func (n *Node) expectedMembersLocked() (names []string) {
-	for r := range n.table.Listed() {
-		if r.Status == roster.Failed && !r.Leaf && !isRevoked(r) {
-			names = append(names, r.Name)
-		}
+func (n *Node) otherIssuers() []string {
+	if n.identity == nil {
+		return nil
 	}
-	for name, p := range n.joiner.absent.peers {
-		if len(p.Addrs) > 0 && (p.Status == peercache.StatusAlive || p.Status == peercache.StatusFailed) && n.table.Current(name) == nil {
+	return slices.DeleteFunc(friend.Of(n.identity).Charter.State().Issuers(), func(name string) bool { return name == n.name })
+}
+
+// rememberedMembersLocked returns the members from before the restart that have not left, and the issuers among those
+// that have. Node.Forget accepts each of them. n.mu is held.
+func (n *Node) rememberedMembersLocked(issuers []string) (names []string) {
+	j := n.joiner
+	for name, p := range j.absent.peers {
+		if j.remembersLocked(name) && (j.expected[name] && p.Status != peercache.StatusLeft || slices.Contains(issuers, name)) {
 			names = append(names, name)
 		}
 	}
-	if n.identity != nil {
-		issuers := friend.Of(n.identity).Charter.State().Issuers()
-		isIssuer := slices.Contains(issuers, n.name)
-		for _, name := range issuers {
-			if name != n.name && !n.isForgottenLocked(name) && (!isIssuer || n.joiner.remembersLocked(name)) {
-				names = append(names, name)
-			}
+	slices.Sort(names)
+	return names
+}
+
+// expectedMembers returns the loaded members that had not left. A leaf saves no status, so it expects all of them.
+func (a *absent) expectedMembers() map[string]bool {
+	expected := make(map[string]bool)
+	for name, p := range a.peers {
+		wasListed := p.Status == peercache.StatusAlive || p.Status == peercache.StatusFailed
+		if len(p.Addrs) > 0 && (wasListed || !a.wasMember && p.Status == peercache.StatusUnknown) {
+			expected[name] = true
 		}
 	}
-	slices.Sort(names)
-	return slices.Compact(names)
+	return expected
 }

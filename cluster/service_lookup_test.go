@@ -328,7 +328,7 @@ func TestDroppedUpdateIsRepeated(t *testing.T) {
 func TestUnknownNameIsCheap(t *testing.T) {
 	self := testRecord("self", 1, 1, Alive)
 	n := &Node{settings: &settings{}, key: self.Key, table: roster.NewTable(self.Key, DefaultMaxMembers)}
-	n.demand, n.homes, n.view, n.joiner = newDemand(n), newHomes(n), newView(n), &joiner{node: n}
+	n.demand, n.homes, n.view, n.joiner = newDemand(n), newHomes(n), newView(n), newJoiner(n)
 	n.table.Put(self)
 	for i := range 1000 {
 		n.table.Put(testRecord(fmt.Sprint("worker-", i), 1, 1, Alive))

@@ -161,5 +161,8 @@ func TestInitKeepsInvitationsOutOfItsLog(t *testing.T) {
 func TestIssuerWithSilentSeedsInvitesAndEnrolls(t *testing.T) {
 	h := newHost(t)
 	h.runs("host1", "init", "host1", "--retry-join", freeport.Addr(t)).awaitStderr("alone so far")
-	h.runs("host2", "agent", "--join", h.invitation("host2")).awaitStderr("joined")
+	invitation := h.invitation("host2")
+	h.invitation("lost")
+	h.wantOutput(6, []string{"has not joined its cluster"}, "ca", "revoke", "lost")
+	h.runs("host2", "agent", "--join", invitation).awaitStderr("joined")
 }

@@ -72,7 +72,7 @@ func (g ObserverGap) Error() string { return string(g) }
 type NotJoinedError struct {
 	Expected []string // the node's seeds or, if it has none, the members that it remembers
 	AreSeeds bool
-	IsNew    bool // the node remembers no other node from an earlier run
+	IsNew    bool // no earlier run of the node has saved any members
 }
 
 // Reason describes the state without a remedy.

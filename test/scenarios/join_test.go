@@ -1,9 +1,12 @@
 package scenarios
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
+	"os"
+	"path/filepath"
 	"slices"
 	"testing"
 	"testing/synctest"
@@ -221,8 +224,24 @@ func TestRestartedNodeExpectsTheMembersThatItRemembers(t *testing.T) {
 		if r, err := parley.Broadcast(t.Context(), observer, "who", 0, parley.AliveOnly); err == nil || r.Unreached["*"] == nil {
 			t.Errorf("an observer got %+v and %v, want an error for the nodes that it could not look up", r, err)
 		}
-		_, err := n.Cluster.Forget("second")
+
+		// The node still expects a member that failed too long ago to be listed.
+		c.Stop("observer")
+		c.Stop("first")
+		roster := filepath.Join(first.DataDir, "roster")
+		saved, err := os.ReadFile(roster)
+		must(t, err)
+		aged := bytes.Replace(saved, []byte(`"status":"alive"`), []byte(`"status":"failed","since":"1999-12-01T00:00:00Z"`), 1)
+		must(t, os.WriteFile(roster, aged, 0o600))
+		n = c.Start(first)
+		if err := n.Broadcast.BestEffort("who", nil); !errors.Is(err, cluster.ErrNotFetched) || status(n, "second") != "" {
+			t.Errorf("got %v with second listed as %q, want %v and no entry", err, status(n, "second"), cluster.ErrNotFetched)
+		}
+
+		_, err = n.Cluster.Forget("second")
 		must(t, err)
 		must(t, n.Broadcast.BestEffort("who", nil))
+		c.Stop("first")
+		must(t, c.Start(first).Broadcast.BestEffort("who", nil))
 	})
 }

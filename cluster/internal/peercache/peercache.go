@@ -67,7 +67,8 @@ type Listed struct {
 // Cache is safe for concurrent use.
 type Cache struct {
 	self, cluster string
-	rosterLimit   int // in bytes
+	rosterLimit   int  // in bytes
+	isNew         bool // Load found no file
 
 	mu      sync.Mutex
 	members []Member // replaced, never modified in place
@@ -77,13 +78,16 @@ type Cache struct {
 // Load returns a Cache with the contacts stored in dir, which may be "". Contacts are only hints, so an unreadable
 // file is treated as missing.
 func Load(self, cluster, dir string) *Cache {
-	m := &Cache{self: self, cluster: cluster, rosterLimit: maxRosterBytes}
+	m := &Cache{self: self, cluster: cluster, rosterLimit: maxRosterBytes, isNew: true}
 	if dir != "" {
 		text, _ := fsutil.ReadRegular(filepath.Join(dir, File), maxFileBytes)
-		m.members = parse(string(text), cluster)
+		m.members, m.isNew = parse(string(text), cluster), len(text) == 0
 	}
 	return m
 }
+
+// IsNew reports whether no earlier run of the node has saved any members, even ones that were forgotten later.
+func (m *Cache) IsNew() bool { return m.isNew }
 
 func parse(text, cluster string) (members []Member) {
 	for line := range strings.Lines(text) {

@@ -195,13 +195,13 @@ func (b *Book) Waiting() bool {
 	return b.waiting && slices.ContainsFunc(b.seeds, func(e *Entry) bool { return !e.Implicit && !errors.Is(e.Err, ErrSelf) })
 }
 
-// Others describes the explicit seeds that are not known to be this node. It omits command lines, which may hold secrets.
-func (b *Book) Others() (texts []string) {
+// Others describes the seeds that are not known to be this node. It omits command lines, which may hold secrets.
+func (b *Book) Others(withImplicit bool) (texts []string) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	for _, e := range b.seeds {
 		switch {
-		case e.Implicit, errors.Is(e.Err, ErrSelf):
+		case e.Implicit && !withImplicit, errors.Is(e.Err, ErrSelf):
 		case e.Source.Kind == discover.Exec:
 			texts = append(texts, "exec:")
 		default:

@@ -30,7 +30,7 @@ type Outcome struct {
 	Away        []string       // other admitted nodes, which fetch the charter before they send anything
 	Departed    []string       // failed nodes that joined with a pattern, most of which never return
 	Unenforced  error          // why a published change may not be in effect yet
-	Incomplete  error          // why Nodes may lack leaves
+	Incomplete  error          // why Nodes may lack some nodes
 }
 
 func (r Outcome) Unconfirmed() (names []string) {
@@ -82,7 +82,7 @@ func (ed *Editor) outcomeOf(failure error) (r Outcome) {
 	}
 	if why := ed.cluster.Incomplete; why != "" {
 		r.Incomplete = api.NewFault(api.CodePartial, "", fmt.Sprintf(
-			`%s could not list all leaves, so some may not have confirmed (%s); check them with "%s" on a server, or with a longer --timeout`,
+			`%s could not list all nodes, so some may not have confirmed (%s); check them with "%s" on a server that has joined, or with a longer --timeout`,
 			ed.cluster.Self.Name, display.Line(why), ed.syncCommand()), nil)
 	}
 	ed.notePublished()
