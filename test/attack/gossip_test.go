@@ -42,7 +42,6 @@ const (
 	frameGoodbye    = 3
 	frameQuery      = 4
 	frameRecord     = 6
-	frameAsk        = 7
 	frameGuestQuery = 10
 )
 

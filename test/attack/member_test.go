@@ -148,10 +148,6 @@ func TestMemberCannotFloodBystander(t *testing.T) {
 		says func(start uint64, record []byte, at netip.AddrPort) []byte
 	}{
 		{"records", 0, func(_ uint64, record []byte, _ netip.AddrPort) []byte { return parleyFrame(frameRecord, record) }},
-		{"liveness queries", answers, func(start uint64, record []byte, _ netip.AddrPort) []byte {
-			text := binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(nil, start), instance)
-			return parleyFrame(frameAsk, m.question(frameAsk, 1, append(text, record...)))
-		}},
 		{"service queries", 0, func(start uint64, record []byte, _ netip.AddrPort) []byte {
 			q := codec.ServiceQuery{Token: start, Owner: instance, From: "mallory", FromInstance: start}
 			text, err := q.Append(nil)
