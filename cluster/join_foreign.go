@@ -191,9 +191,10 @@ func (j *joiner) oldestPeerLocked() (oldest *roster.Record) {
 	return oldest
 }
 
-// A query asks a member about its cluster without joining it. It has two uses:
+// A query asks a member about its cluster without joining it. It has three uses:
 //   - Before a node rejoins at a saved address, it checks that the address still belongs to its own cluster.
 //   - After a node has joined, it learns which nodes are down (join_departed.go).
+//   - An observer that finds only one member learns whether that member has joined its cluster (join_pending.go).
 
 type queryResult struct {
 	member   string
@@ -257,6 +258,7 @@ func (j *joiner) answerQuery(conn *control.Conn, q wire.Query) error {
 	n.mu.RLock()
 	// If this node may be changing clusters, report the asker as unknown, because noticeMove may be about to forget it.
 	view.KnowsAsker = j.knowsLocked(q.Asker) && !(isJoining && len(j.formerPeers) > 0)
+	view.IsStranded = n.checkJoinedLocked() != nil
 	isMoving := j.mayBeMovingToLocked(q.Asker)
 	n.mu.RUnlock()
 	var departed []wire.Departed

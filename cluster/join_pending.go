@@ -1,9 +1,12 @@
 package cluster
 
 import (
+	"context"
 	"slices"
 
+	"github.com/parley-mesh/parley/cluster/internal/mlnet"
 	"github.com/parley-mesh/parley/cluster/internal/peercache"
+	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/wiring"
 )
@@ -27,19 +30,64 @@ func (n *Node) checkJoinedLocked() error {
 	if n.view.hasMetPeer() {
 		return nil
 	}
+	if r := n.view.onlyMember; r != nil {
+		return &wiring.NotJoinedError{Awaits: wiring.AwaitsOnlyMember, Expected: []string{r.Name}}
+	}
 	j, issuers := n.joiner, n.otherIssuers()
 	// A new node with other issuers was invited. The first node must not expect its charter's seeds, which are its own
 	// addresses although it may not recognize them, for example behind NAT.
 	isInvited := j.peerCache.IsNew() && len(issuers) > 0
-	expected := j.seeds.Others(isInvited)
-	areSeeds := len(expected) > 0
-	if !areSeeds {
-		expected = n.rememberedMembersLocked(issuers)
+	awaits, expected := wiring.AwaitsSeeds, j.seeds.Others(isInvited)
+	if len(expected) == 0 {
+		awaits, expected = wiring.AwaitsRemembered, n.rememberedMembersLocked(issuers)
+	} else if isInvited {
+		awaits = wiring.AwaitsInvitationSeeds
 	}
 	if len(expected) == 0 {
 		return nil
 	}
-	return &wiring.NotJoinedError{Expected: expected, AreSeeds: areSeeds, IsNew: j.peerCache.IsNew()}
+	return &wiring.NotJoinedError{Awaits: awaits, Expected: expected, IsNew: j.peerCache.IsNew()}
+}
+
+// checkOnlyMember asks the only member that an observer has found whether it is the whole cluster. If it is not, the
+// observer has not joined either, until it meets another node.
+func (j *joiner) checkOnlyMember(ctx context.Context) {
+	n := j.node
+	n.mu.RLock()
+	member := n.onlyPeerLocked()
+	n.mu.RUnlock()
+	if member == nil {
+		return
+	}
+	ctx, cancel := mlnet.WithRoundTripTimeout(ctx, n.timing.scaled(n.settings.profile.dial), exchangeTrips)
+	defer cancel()
+	result, err := j.query(ctx, n.dialer.Addr(member), false)
+	if err != nil {
+		n.quiet.Warn("cannot ask the only member whether it has joined its cluster", "peer", member.Name, "err", err)
+		return
+	}
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if r := n.onlyPeerLocked(); r != nil && r.Key == member.Key {
+		n.view.onlyMember = member
+		n.view.metPeer.Store(!result.view.IsStranded)
+		n.view.advance()
+		n.view.noteChange()
+	}
+}
+
+// onlyPeerLocked returns the other live node if there is exactly one. n.mu is held.
+func (n *Node) onlyPeerLocked() (only *roster.Record) {
+	for r := range n.table.Listed() {
+		if !r.Alive() || r.Key == n.key {
+			continue
+		}
+		if only != nil {
+			return nil
+		}
+		only = r
+	}
+	return only
 }
 
 func (n *Node) otherIssuers() []string {

@@ -142,6 +142,7 @@ type view struct {
 	members    atomic.Int64 // live instances that gossip
 	alive      atomic.Int64 // live instances, including leaves
 	metPeer    atomic.Bool
+	onlyMember *roster.Record // set by joiner.checkOnlyMember, which decides whether it counts as met; guarded by Node.mu
 	generation atomic.Uint64  // the table's version
 	advanced   await.Notifier // notified when generation increases
 	changed    await.Notifier
@@ -161,11 +162,12 @@ func (v *view) gossiping() int64 { return v.members.Load() }
 // living returns the number of live instances, including leaves.
 func (v *view) living() int { return int(v.alive.Load()) }
 
-// hasMetPeer reports whether another member or leaf has been alive since this node started.
+// hasMetPeer reports whether another member or leaf has been alive since this node started. An observer does not
+// count a member that has yet to join its own cluster.
 func (v *view) hasMetPeer() bool { return v.metPeer.Load() }
 
 func (v *view) noteRecord(r *roster.Record) {
-	if r.Alive() && r.Key != v.node.key {
+	if r.Alive() && r.Key != v.node.key && (v.onlyMember == nil || r.Key != v.onlyMember.Key) {
 		v.metPeer.Store(true)
 	}
 }

@@ -163,6 +163,24 @@ func TestIssuerWithSilentSeedsInvitesAndEnrolls(t *testing.T) {
 	h.runs("host1", "init", "host1", "--retry-join", freeport.Addr(t)).awaitStderr("alone so far")
 	invitation := h.invitation("host2")
 	h.invitation("lost")
+	h.invitation("stolen")
 	h.wantOutput(6, []string{"has not joined its cluster"}, "ca", "revoke", "lost")
+
+	h.must("context", "add", "remote", "--join", h.invitation("admin"))
+	h.wantOutput(6, []string{"reached only host1"}, "ca", "revoke", "stolen", "--context", "remote")
+	h.wantOutput(2, []string{"reached only host1"}, "members", "--context", "remote")
+
 	h.runs("host2", "agent", "--join", invitation).awaitStderr("joined")
+	h.must("members", "--context", "remote")
+}
+
+func TestInvitedNodeIsNotAdvisedToRunAlone(t *testing.T) {
+	h := newHost(t)
+	one, _ := h.initCluster("host1")
+	h.enrolled("data", h.invitation("host2"))
+	one.stop()
+	h.runs("host2", "agent", "--data-dir", "data")
+	if r := h.do("members"); r.code != 2 || !strings.Contains(r.err, "start one of them") || strings.Contains(r.err, "run alone") {
+		t.Errorf("got %+v, want exit code 2 and only the advice to start a seed", r)
+	}
 }

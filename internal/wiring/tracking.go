@@ -70,25 +70,44 @@ func (g ObserverGap) Error() string { return string(g) }
 // NotJoinedError is the ErrPartialView of a node that has yet to reach its cluster. It also matches
 // cluster.ErrNotFetched.
 type NotJoinedError struct {
-	Expected []string // the node's seeds or, if it has none, the members that it remembers
-	AreSeeds bool
-	IsNew    bool // no earlier run of the node has saved any members
+	Awaits   Awaited
+	Expected []string // the seeds or members that Awaits refers to
+	IsNew    bool     // no earlier run of the node has saved any members
 }
+
+// Awaited is what a node that has not joined is waiting for.
+type Awaited int
+
+const (
+	AwaitsSeeds           Awaited = iota
+	AwaitsInvitationSeeds         // the node cannot run without them
+	AwaitsRemembered              // the node has no seeds, but remembers members
+	AwaitsOnlyMember              // the node is an observer, and the one member that it has found has not joined
+)
 
 // Reason describes the state without a remedy.
 func (e *NotJoinedError) Reason() string {
-	if e.AreSeeds {
-		return "none of its seeds has responded (" + display.Some(e.Expected) + ")"
+	switch expected := display.Some(e.Expected); e.Awaits {
+	case AwaitsRemembered:
+		return "none of the members that it remembers has responded (" + expected + ")"
+	case AwaitsOnlyMember:
+		return "it has reached only " + expected + ", which has not reached the other nodes"
+	default:
+		return "none of its seeds has responded (" + expected + ")"
 	}
-	return "none of the members that it remembers has responded (" + display.Some(e.Expected) + ")"
 }
 
 func (e *NotJoinedError) Error() string {
-	remedy := "call Forget"
-	if e.AreSeeds {
-		remedy = "omit the seeds"
+	remedy := "start one of them"
+	switch e.Awaits {
+	case AwaitsSeeds:
+		remedy += ", or omit the seeds to run alone"
+	case AwaitsRemembered:
+		remedy += ", or call Forget to run alone"
+	case AwaitsOnlyMember:
+		remedy += ", or join through another member"
 	}
-	return "this node has not joined its cluster: " + e.Reason() + "; start one of them, or " + remedy + " to run alone"
+	return "this node has not joined its cluster: " + e.Reason() + "; " + remedy
 }
 
 func (e *NotJoinedError) Is(target error) bool {

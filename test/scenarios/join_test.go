@@ -1,12 +1,9 @@
 package scenarios
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
-	"os"
-	"path/filepath"
 	"slices"
 	"testing"
 	"testing/synctest"
@@ -212,36 +209,67 @@ func TestRestartedNodeExpectsTheMembersThatItRemembers(t *testing.T) {
 		first.DataDir = t.TempDir()
 		c.Start(first)
 		c.Start(parley.Config{Name: "second"})
+		observer := c.Start(parley.Config{Name: "observer", Cluster: cluster.Config{Observer: true}})
 		c.Converge()
 		c.Stop("first")
 		c.Kill("second")
+		time.Sleep(time.Minute) // the observer notices, and so cannot report second as alive
 
 		n := c.Start(first)
 		if err := n.Broadcast.BestEffort("who", nil); !errors.Is(err, cluster.ErrNotFetched) {
 			t.Errorf("got %v, want %v", err, cluster.ErrNotFetched)
 		}
-		observer := c.Start(parley.Config{Name: "observer", Cluster: cluster.Config{Observer: true}})
+		time.Sleep(time.Minute) // the observer finds the restarted node
 		if r, err := parley.Broadcast(t.Context(), observer, "who", 0, parley.AliveOnly); err == nil || r.Unreached["*"] == nil {
 			t.Errorf("an observer got %+v and %v, want an error for the nodes that it could not look up", r, err)
 		}
 
-		// The node still expects a member that failed too long ago to be listed.
+		// The node keeps expecting a member that failed too long ago to be listed.
 		c.Stop("observer")
 		c.Stop("first")
-		roster := filepath.Join(first.DataDir, "roster")
-		saved, err := os.ReadFile(roster)
-		must(t, err)
-		aged := bytes.Replace(saved, []byte(`"status":"alive"`), []byte(`"status":"failed","since":"1999-12-01T00:00:00Z"`), 1)
-		must(t, os.WriteFile(roster, aged, 0o600))
+		time.Sleep(2 * cluster.FailedRetention)
 		n = c.Start(first)
+		time.Sleep(2 * cluster.LeftRetention)
 		if err := n.Broadcast.BestEffort("who", nil); !errors.Is(err, cluster.ErrNotFetched) || status(n, "second") != "" {
 			t.Errorf("got %v with second listed as %q, want %v and no entry", err, status(n, "second"), cluster.ErrNotFetched)
 		}
 
-		_, err = n.Cluster.Forget("second")
+		_, err := n.Cluster.Forget("second")
 		must(t, err)
 		must(t, n.Broadcast.BestEffort("who", nil))
-		c.Stop("first")
+		c.Kill("first")
 		must(t, c.Start(first).Broadcast.BestEffort("who", nil))
+	})
+}
+
+func TestObserverOfANodeThatHasNotJoinedClaimsNothing(t *testing.T) {
+	withAndWithoutCertificates(t, func(t *testing.T, c *parleytest.Cluster) {
+		c.Start(answersWithName("seed"))
+		cfg := c.Config(answersWithName("lone"))
+		c.Cut("seed")
+		lone := open(t, cfg)
+		must(t, lone.Join(t.Context()))
+		cfg = c.Config(parley.Config{Name: "observer", Cluster: cluster.Config{Observer: true}})
+		cfg.Seeds = []string{lone.Addr()}
+		observer := open(t, cfg)
+		must(t, observer.Join(t.Context()))
+
+		must(t, parley.Send(t.Context(), observer, "lone", "who", 0))
+		_, published := parley.Publish(t.Context(), observer, "news", 0)
+		for name, err := range map[string]error{
+			"send":    parley.Send(t.Context(), observer, "seed", "who", 0),
+			"group":   parley.Send(t.Context(), observer, "@orders", "who", 0),
+			"gossip":  observer.Broadcast.BestEffort("who", nil),
+			"publish": published,
+		} {
+			if !errors.Is(err, cluster.ErrNotFetched) {
+				t.Errorf("%s: got %v, want %v", name, err, cluster.ErrNotFetched)
+			}
+		}
+
+		c.Heal()
+		c.Converge()
+		must(t, parley.Send(t.Context(), observer, "seed", "who", 0))
+		must(t, observer.Broadcast.BestEffort("who", nil))
 	})
 }

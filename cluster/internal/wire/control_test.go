@@ -37,8 +37,8 @@ func formats() map[string]format {
 		"check":   {Check{addr, token, time.Second, ""}, parser(ParseCheck), addrHex + tokenHex + "03e8"},
 		"checked": {Checked{"a", addr, PortRefused}, parser(ParseChecked), "0161" + addrHex + "03"},
 		"query":   {Query{"a", true}, parser(ParseQuery), "000000" + strings.Repeat("00", len(Token{})) + "0000" + "00" + "0161" + "01"},
-		"view": {View{true, false, []ViewMember{{Instance{"a", 7}, addr}}, []netip.AddrPort{addr}, 2}, parser(ParseView),
-			"01" + "00" + "01" + "0000000000000007" + "0161" + addrHex + "01" + addrHex + "00000002"},
+		"view": {View{true, false, []ViewMember{{Instance{"a", 7}, addr}}, []netip.AddrPort{addr}, 2, true}, parser(ParseView),
+			"01" + "00" + "01" + "0000000000000007" + "0161" + addrHex + "01" + addrHex + "00000002" + "01"},
 		"departed": {Departed{"a", DepartedLeft, time.Second, addr, []byte("r"), []byte("c")}, parser(ParseDeparted),
 			"0161" + "01" + "000003e8" + addrHex + "000172" + "000163"},
 		"hello":   {Hello{2 * time.Second, []byte("r"), Level}, parser(ParseHello), "07d0" + "000172" + "02"},
@@ -63,8 +63,8 @@ func TestFormatsOfFrames(t *testing.T) {
 		if got, err := f.parse(append(b, "\x00a later field"...)); err != nil || !reflect.DeepEqual(got, f.value) {
 			t.Errorf("%s: parsed %+v, %v; want %+v", name, got, err, f.value)
 		}
-		if name == "hello" || name == "welcome" {
-			b = b[:len(b)-1] // the level is optional
+		if name == "hello" || name == "welcome" || name == "view" {
+			b = b[:len(b)-1] // the last field is optional
 		}
 		for n := 1; n < len(b); n++ {
 			if _, err := f.parse(b[:n]); err == nil {

@@ -37,13 +37,14 @@ func ParseQuery(b []byte) (Query, error) {
 const MaxViewEntries = 64
 
 // View answers a Query. It is encoded as two flags (1 byte each), a count (1) and that many ViewMembers, a count (1)
-// and that many addresses, and Departed (4).
+// and that many addresses, Departed (4), and an optional flag (1).
 type View struct {
 	KnowsAsker bool             // a node with the requester's name is or was in this cluster
 	HasJoined  bool             // the responding node has joined one of its seeds, or is doing so
 	Members    []ViewMember     // the first live members, sorted by name
 	Seeds      []netip.AddrPort // the responding node's seeds
 	Departed   uint32           // number of FrameDeparted frames that follow
+	IsStranded bool             // the responding node expects other nodes, and has met none since it started
 }
 
 type ViewMember struct {
@@ -60,7 +61,7 @@ func (v View) Append(b []byte) []byte {
 	for _, addr := range v.Seeds {
 		b = appendAddr(b, addr)
 	}
-	return binary.BigEndian.AppendUint32(b, v.Departed)
+	return appendBool(binary.BigEndian.AppendUint32(b, v.Departed), v.IsStranded)
 }
 
 func ParseView(b []byte) (View, error) {
@@ -78,6 +79,7 @@ func ParseView(b []byte) (View, error) {
 		v.Seeds = append(v.Seeds, r.addr())
 	}
 	v.Departed = uint32(r.number(4))
+	v.IsStranded = len(r.b) > 0 && r.number(1) == 1
 	return result(r, v)
 }
 

@@ -32,11 +32,22 @@ const whyCutOff = "this node is a leaf that cannot reach any home"
 
 func adviseCutOff() api.Advice { return api.Advise("check this machine's network and the members") }
 
+func notJoinedFault(err error) error {
+	why, next := explainIsolation(err)
+	return api.Failed(api.CodeUnreachable, api.NotDelivered, "the call", why, next, err)
+}
+
 func adviseNotJoined(err error) api.Advice {
-	if e, ok := errors.AsType[*wiring.NotJoinedError](err); ok && !e.AreSeeds {
+	switch e, _ := errors.AsType[*wiring.NotJoinedError](err); e.Awaits {
+	case wiring.AwaitsRemembered:
 		return api.Advise("start one of them, or run alone after %s for each", api.Command("members --forget --name NAME"))
+	case wiring.AwaitsInvitationSeeds:
+		return api.Advise("start one of them, or see %s for their errors", api.Command("info"))
+	case wiring.AwaitsOnlyMember:
+		return api.Advise("join through another member, or run %s on that node to see why", api.Command("info"))
+	default:
+		return api.Advise("start one of them, see %s for their errors, or restart the agent without seeds to run alone", api.Command("info"))
 	}
-	return api.Advise("start one of them, see %s for their errors, or restart the agent without seeds to run alone", api.Command("info"))
 }
 
 // refusal returns the details of a peer's rejection of this node, if any. While this node is rejected, nodes that it

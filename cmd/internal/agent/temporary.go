@@ -204,7 +204,11 @@ func (c *Temporary) flushPublished(ctx context.Context, topic string, dropped ui
 // Members is like Node.Members, but also lists the members that were down before this node joined.
 func (c *Temporary) Members(ctx context.Context) ([]api.Member, error) {
 	c.awaitTarget(ctx, "*")
-	return c.Node.Members(ctx)
+	members, err := c.Node.Members(ctx)
+	if notJoined := c.tracker().CheckJoined(); notJoined != nil && len(members) == 1 {
+		return nil, notJoinedFault(notJoined)
+	}
+	return members, err
 }
 
 func (c *Temporary) Ping(ctx context.Context, to api.SendOptions) (api.Pong, error) {

@@ -109,7 +109,14 @@ func partialViewWarning(ctx context.Context, m admin.Cluster, members []api.Memb
 		return "this node is a leaf that cannot reach any home, so nodes may be missing, and failed ones may be alive"
 	}
 	// A temporary node does not list itself, so isLeafWithoutHome cannot detect its partial view.
-	if node, ok := m.(*agent.Temporary); ok && errors.Is(wiring.LeafTrackerOf(node.Cluster).AwaitTracked(ctx, "*"), wiring.ErrPartialView) {
+	node, ok := m.(*agent.Temporary)
+	if !ok {
+		return ""
+	}
+	switch err := wiring.LeafTrackerOf(node.Cluster).AwaitTracked(ctx, "*"); {
+	case wiring.IsNotJoined(err):
+		return "nodes may be missing, because " + wiring.WhyPartial(err)
+	case errors.Is(err, wiring.ErrPartialView):
 		return "nodes may be missing, because this command cannot reach the members that list the leaves and the nodes that are down"
 	}
 	return ""
