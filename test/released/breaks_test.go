@@ -12,7 +12,7 @@ import (
 // A deliberateBreak is an entry of breaks.txt. That file describes the format.
 type deliberateBreak struct{ kind, name, phrase string }
 
-var kindsOfBreak = []string{"command", "flag", "variable", "route", "openapi", "metric", "go"}
+var kindsOfBreak = []string{"command", "flag", "variable", "route", "openapi", "metric", "go", "gotest", "pytest", "jstest"}
 
 func readBreaks(t *testing.T) (all []deliberateBreak) {
 	for _, line := range lines(latest.file(t, "breaks.txt")) {
@@ -62,6 +62,16 @@ func compareBreaks(entries []deliberateBreak, kind string, lost []string) (unlis
 		unlisted = slices.DeleteFunc(unlisted, entry.matches)
 	}
 	return unlisted, stale
+}
+
+// brokenTests returns the names of a released client's tests that assert behavior which was changed on purpose.
+func brokenTests(t *testing.T, kind string) (names []string) {
+	for _, entry := range readBreaks(t) {
+		if entry.kind == kind {
+			names = append(names, entry.name)
+		}
+	}
+	return names
 }
 
 func TestBreaksAreInTheChangelog(t *testing.T) {

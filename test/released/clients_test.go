@@ -3,10 +3,12 @@
 package released
 
 import (
+	"fmt"
 	"io/fs"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"strings"
 	"testing"
 
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
@@ -31,6 +33,7 @@ func TestReleasedClients(t *testing.T) {
 			t.Log("omitting test_processes.py, which needs Django, gevent and Gunicorn")
 			check(t, os.Remove(filepath.Join(m.Dir, "test_processes.py")))
 		}
+		disableTests(t, m.Dir, "test_*.py", brokenTests(t, "pytest"), "def %s(", "def broken_%s(")
 		runSuite(t, m, "python3", append([]string{"-m", "unittest"}, python...)...)
 	})
 	t.Run("javascript", func(t *testing.T) {
@@ -40,8 +43,26 @@ func TestReleasedClients(t *testing.T) {
 		if javascript == nil {
 			javascript = globNames(t, m.Dir, "*.test.js")
 		}
+		disableTests(t, m.Dir, "*.test.js", brokenTests(t, "jstest"), "it(%q", "it.skip(%q")
 		runSuite(t, m, "node", append([]string{"--test"}, javascript...)...)
 	})
+}
+
+// disableTests rewrites the declaration of each named test in the matching files. enabled and disabled are format
+// strings for a test's name.
+func disableTests(t *testing.T, dir, pattern string, names []string, enabled, disabled string) {
+	for _, name := range names {
+		found := 0
+		for _, file := range globNames(t, dir, pattern) {
+			text, declaration := string(readFile(t, dir, file)), fmt.Sprintf(enabled, name)
+			found += strings.Count(text, declaration)
+			text = strings.ReplaceAll(text, declaration, fmt.Sprintf(disabled, name))
+			check(t, os.WriteFile(filepath.Join(dir, file), []byte(text), 0o600))
+		}
+		if found != 1 {
+			t.Fatalf("breaks.txt lists the test %q, which is declared %d times", name, found)
+		}
+	}
 }
 
 // globNames returns the names of the files in dir that match a pattern.

@@ -61,7 +61,8 @@ func TestReleasedGoClientPassesItsTests(t *testing.T) {
 		{"test/tools/harness/main.go", `BuildProgram(t, "cmd/parley")`, program},
 		{"client/main_test.go", `"go", "run", "../cmd/parley"`, program},
 	})
-	tool(t, source, "go", "test", "-overlay", overlay, "-tags", "integration", "-vet=off", "-count=1", "./client")
+	skip := "^(" + strings.Join(brokenTests(t, "gotest"), "|") + ")$"
+	tool(t, source, "go", "test", "-overlay", overlay, "-tags", "integration", "-vet=off", "-count=1", "-skip", skip, "./client")
 }
 
 // edit replaces text in a file.
