@@ -78,8 +78,8 @@
 //
 // A member is [Alive], [Left] or [Failed]. It is marked Failed when gossip declares it dead and a liveness
 // check, a direct TCP probe from this node, also fails. Members that left stay in the list for an hour, and
-// failed members for a day. Nodes keep trying to reconnect to both for a day, so the cluster recovers from
-// restarts and partitions automatically.
+// failed members for a day. Nodes keep trying to reconnect to both for a day, or after a restart until they
+// have joined, so the cluster recovers from restarts and partitions automatically.
 //
 // The [Member] type covers both members and leaves, which are nodes that cannot accept inbound connections.
 // Observers, which are short-lived clients, are never listed.

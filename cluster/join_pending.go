@@ -6,7 +6,6 @@ import (
 
 	"github.com/parley-mesh/parley/cluster/internal/mlnet"
 	"github.com/parley-mesh/parley/cluster/internal/peercache"
-	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/wiring"
 )
@@ -30,8 +29,8 @@ func (n *Node) checkJoinedLocked() error {
 	if n.view.hasMetPeer() {
 		return nil
 	}
-	if r := n.view.onlyMember; r != nil {
-		return &wiring.NotJoinedError{Awaits: wiring.AwaitsOnlyMember, Expected: []string{r.Name}}
+	if name := n.view.onlyMember.name; name != "" {
+		return &wiring.NotJoinedError{Awaits: wiring.AwaitsOnlyMember, Member: name, Expected: []string{"the peers of " + name}}
 	}
 	j, issuers := n.joiner, n.otherIssuers()
 	// A new node with other issuers was invited. The first node must not expect its charter's seeds, which are its own
@@ -49,45 +48,41 @@ func (n *Node) checkJoinedLocked() error {
 	return &wiring.NotJoinedError{Awaits: awaits, Expected: expected, IsNew: j.peerCache.IsNew()}
 }
 
-// checkOnlyMember asks the only member that an observer has found whether it is the whole cluster. If it is not, the
-// observer has not joined either, until it meets another node.
-func (j *joiner) checkOnlyMember(ctx context.Context) {
-	n := j.node
-	n.mu.RLock()
-	member := n.onlyPeerLocked()
-	n.mu.RUnlock()
-	if member == nil {
-		return
-	}
-	ctx, cancel := mlnet.WithRoundTripTimeout(ctx, n.timing.scaled(n.settings.profile.dial), exchangeTrips)
-	defer cancel()
-	result, err := j.query(ctx, n.dialer.Addr(member), false)
-	if err != nil {
-		n.quiet.Warn("cannot ask the only member whether it has joined its cluster", "peer", member.Name, "err", err)
-		return
-	}
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	if r := n.onlyPeerLocked(); r != nil && r.Key == member.Key {
-		n.view.onlyMember = member
-		n.view.metPeer.Store(!result.view.IsStranded)
-		n.view.advance()
-		n.view.noteChange()
-	}
+// onlyMember is the one node that an observer has met, for as long as it has met no other.
+type onlyMember struct {
+	name       string
+	isStranded bool // it has answered that it has not joined its cluster
 }
 
-// onlyPeerLocked returns the other live node if there is exactly one. n.mu is held.
-func (n *Node) onlyPeerLocked() (only *roster.Record) {
-	for r := range n.table.Listed() {
-		if !r.Alive() || r.Key == n.key {
-			continue
-		}
-		if only != nil {
-			return nil
-		}
-		only = r
+// checkOnlyMember asks an observer's only member whether it is the whole cluster, and reports whether to ask again. If
+// the member has not joined, the observer has not either.
+func (j *joiner) checkOnlyMember(ctx context.Context) (isPending bool) {
+	n := j.node
+	n.mu.RLock()
+	member := n.table.Current(n.view.onlyMember.name)
+	n.mu.RUnlock()
+	if n.view.hasMetPeer() || !member.Alive() {
+		return false
 	}
-	return only
+	asking, cancel := mlnet.WithRoundTripTimeout(ctx, n.timing.scaled(n.settings.profile.dial), exchangeTrips)
+	defer cancel()
+	result, err := j.query(asking, n.dialer.Addr(member), false)
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	switch only := &n.view.onlyMember; {
+	case err == nil && result.view.IsStranded:
+		only.isStranded = true
+		return true
+	case err != nil && (only.isStranded || ctx.Err() != nil):
+		return true
+	case err != nil:
+		// Rely on the member, because refusing would also disable a healthy cluster of one.
+		n.quiet.Warn("cannot ask the only member whether it has joined its cluster", "peer", member.Name, "err", err)
+	}
+	n.view.metPeer.Store(true)
+	n.view.advance()
+	n.view.noteChange()
+	return false
 }
 
 func (n *Node) otherIssuers() []string {

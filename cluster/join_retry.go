@@ -123,7 +123,8 @@ func (j *joiner) retry(ctx context.Context) redial.Round {
 	j.catchUpIfDue(ctx)
 	j.listExpectedAsFailed()
 	apart := n.homes.introduce()
-	round.Busy = round.Busy || apart || needsSeed && j.hasUnresolvedSeed()
+	isPending := j.checkOnlyMember(ctx)
+	round.Busy = round.Busy || apart || isPending || needsSeed && j.hasUnresolvedSeed()
 	return round
 }
 

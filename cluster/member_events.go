@@ -142,7 +142,6 @@ type view struct {
 	members    atomic.Int64 // live instances that gossip
 	alive      atomic.Int64 // live instances, including leaves
 	metPeer    atomic.Bool
-	onlyMember *roster.Record // set by joiner.checkOnlyMember, which decides whether it counts as met; guarded by Node.mu
 	generation atomic.Uint64  // the table's version
 	advanced   await.Notifier // notified when generation increases
 	changed    await.Notifier
@@ -150,6 +149,7 @@ type view struct {
 	// Node.mu guards this block.
 	subscribers map[*subscription]struct{}
 	joinedAt    time.Time // when the node last stopped being alone
+	onlyMember  onlyMember
 }
 
 func newView(n *Node) *view {
@@ -163,11 +163,15 @@ func (v *view) gossiping() int64 { return v.members.Load() }
 func (v *view) living() int { return int(v.alive.Load()) }
 
 // hasMetPeer reports whether another member or leaf has been alive since this node started. An observer does not
-// count a member that has yet to join its own cluster.
+// count its only member until joiner.checkOnlyMember has found that it has joined its cluster.
 func (v *view) hasMetPeer() bool { return v.metPeer.Load() }
 
 func (v *view) noteRecord(r *roster.Record) {
-	if r.Alive() && r.Key != v.node.key && (v.onlyMember == nil || r.Key != v.onlyMember.Key) {
+	switch only := &v.onlyMember; {
+	case !r.Alive() || r.Key == v.node.key || v.hasMetPeer():
+	case v.node.settings.Observer && (only.name == "" || only.name == r.Name):
+		only.name = r.Name
+	default:
 		v.metPeer.Store(true)
 	}
 }

@@ -167,11 +167,14 @@ func TestIssuerWithSilentSeedsInvitesAndEnrolls(t *testing.T) {
 	h.wantOutput(6, []string{"has not joined its cluster"}, "ca", "revoke", "lost")
 
 	h.must("context", "add", "remote", "--join", h.invitation("admin"))
+	publisher := h.start("", "publish", "--context", "remote", "--wait", "--timeout", "2m", "news", "hello")
 	h.wantOutput(6, []string{"reached only host1"}, "ca", "revoke", "stolen", "--context", "remote")
 	h.wantOutput(2, []string{"reached only host1"}, "members", "--context", "remote")
 
 	h.runs("host2", "agent", "--join", invitation).awaitStderr("joined")
 	h.must("members", "--context", "remote")
+	h.subscribe("--agent", "host2", "news")
+	publisher.wantExit(0)
 }
 
 func TestInvitedNodeIsNotAdvisedToRunAlone(t *testing.T) {

@@ -71,7 +71,8 @@ func (g ObserverGap) Error() string { return string(g) }
 // cluster.ErrNotFetched.
 type NotJoinedError struct {
 	Awaits   Awaited
-	Expected []string // the seeds or members that Awaits refers to
+	Expected []string // the seeds or members that have not responded
+	Member   string   // set for AwaitsOnlyMember
 	IsNew    bool     // no earlier run of the node has saved any members
 }
 
@@ -91,7 +92,7 @@ func (e *NotJoinedError) Reason() string {
 	case AwaitsRemembered:
 		return "none of the members that it remembers has responded (" + expected + ")"
 	case AwaitsOnlyMember:
-		return "it has reached only " + expected + ", which has not reached the other nodes"
+		return "it has reached only " + e.Member + ", which has not reached the other nodes"
 	default:
 		return "none of its seeds has responded (" + expected + ")"
 	}
@@ -105,7 +106,7 @@ func (e *NotJoinedError) Error() string {
 	case AwaitsRemembered:
 		remedy += ", or call Forget to run alone"
 	case AwaitsOnlyMember:
-		remedy += ", or join through another member"
+		remedy = "check the seeds of " + e.Member + ", or join through another member"
 	}
 	return "this node has not joined its cluster: " + e.Reason() + "; " + remedy
 }

@@ -234,9 +234,13 @@ func TestRestartedNodeExpectsTheMembersThatItRemembers(t *testing.T) {
 			t.Errorf("got %v with second listed as %q, want %v and no entry", err, status(n, "second"), cluster.ErrNotFetched)
 		}
 
+		late := c.Start(parley.Config{Name: "late", Cluster: cluster.Config{Observer: true}})
 		_, err := n.Cluster.Forget("second")
 		must(t, err)
 		must(t, n.Broadcast.BestEffort("who", nil))
+		time.Sleep(time.Minute) // the observer asks again
+		must(t, late.Broadcast.BestEffort("who", nil))
+		c.Stop("late")
 		c.Kill("first")
 		must(t, c.Start(first).Broadcast.BestEffort("who", nil))
 	})
@@ -245,31 +249,47 @@ func TestRestartedNodeExpectsTheMembersThatItRemembers(t *testing.T) {
 func TestObserverOfANodeThatHasNotJoinedClaimsNothing(t *testing.T) {
 	withAndWithoutCertificates(t, func(t *testing.T, c *parleytest.Cluster) {
 		c.Start(answersWithName("seed"))
-		cfg := c.Config(answersWithName("lone"))
+		loneConfig := c.Config(answersWithName("lone"))
 		c.Cut("seed")
-		lone := open(t, cfg)
+		lone := open(t, loneConfig)
 		must(t, lone.Join(t.Context()))
-		cfg = c.Config(parley.Config{Name: "observer", Cluster: cluster.Config{Observer: true}})
-		cfg.Seeds = []string{lone.Addr()}
-		observer := open(t, cfg)
-		must(t, observer.Join(t.Context()))
-
-		must(t, parley.Send(t.Context(), observer, "lone", "who", 0))
-		_, published := parley.Publish(t.Context(), observer, "news", 0)
-		for name, err := range map[string]error{
-			"send":    parley.Send(t.Context(), observer, "seed", "who", 0),
-			"group":   parley.Send(t.Context(), observer, "@orders", "who", 0),
-			"gossip":  observer.Broadcast.BestEffort("who", nil),
-			"publish": published,
-		} {
-			if !errors.Is(err, cluster.ErrNotFetched) {
-				t.Errorf("%s: got %v, want %v", name, err, cluster.ErrNotFetched)
+		observe := func(name string) *parley.Node {
+			cfg := c.Config(parley.Config{Name: name, Cluster: cluster.Config{Observer: true}})
+			cfg.Seeds = nil
+			return open(t, cfg)
+		}
+		direct, background := observe("direct"), observe("background")
+		claimsNothing := func(when string, observer *parley.Node) {
+			must(t, parley.Send(t.Context(), observer, "lone", "who", 0))
+			_, published := parley.Publish(t.Context(), observer, "news", 0)
+			for name, err := range map[string]error{
+				"send":    parley.Send(t.Context(), observer, "seed", "who", 0),
+				"group":   parley.Send(t.Context(), observer, "@orders", "who", 0),
+				"gossip":  observer.Broadcast.BestEffort("who", nil),
+				"publish": published,
+			} {
+				if !errors.Is(err, cluster.ErrNotFetched) {
+					t.Errorf("%s %s: got %v, want %v", name, when, err, cluster.ErrNotFetched)
+				}
 			}
 		}
 
+		_, err := direct.Cluster.Join(t.Context(), lone.Addr())
+		must(t, err)
+		claimsNothing("after Join", direct)
+		must(t, background.Cluster.RetryJoin(lone.Addr()))
+		time.Sleep(time.Minute)
+		claimsNothing("after RetryJoin", background)
+		must(t, lone.Close())
+		must(t, open(t, loneConfig).Join(t.Context()))
+		time.Sleep(time.Minute)
+		claimsNothing("after the member has restarted", direct)
+
 		c.Heal()
-		c.Converge()
-		must(t, parley.Send(t.Context(), observer, "seed", "who", 0))
-		must(t, observer.Broadcast.BestEffort("who", nil))
+		time.Sleep(time.Minute)
+		for _, observer := range []*parley.Node{direct, background} {
+			must(t, parley.Send(t.Context(), observer, "seed", "who", 0))
+			must(t, observer.Broadcast.BestEffort("who", nil))
+		}
 	})
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/messaging/pattern"
 	"github.com/parley-mesh/parley/internal/text/display"
+	"github.com/parley-mesh/parley/internal/wiring"
 )
 
 // This file handles messages that find no receiver. Most of it is advice for users who confuse a subscriber with a
@@ -136,8 +137,8 @@ func awaitingSubscriber(m api.Sender) func(context.Context, api.Delivery) (api.R
 	return func(ctx context.Context, d api.Delivery) (api.Result, error) {
 		for {
 			r, err := m.Deliver(ctx, d)
-			waits := err == nil && d.Kind == api.KindPublish && d.Wait && r.Published.Nodes+r.Published.Groups == 0
-			if !waits || !waitToRetry(ctx) {
+			reachedNobody := wiring.IsNotJoined(err) || err == nil && r.Published.Nodes+r.Published.Groups == 0
+			if d.Kind != api.KindPublish || !d.Wait || !reachedNobody || !waitToRetry(ctx) {
 				return r, err
 			}
 		}
