@@ -136,8 +136,10 @@ func TestAdviceForNodesThatDoNotKnowEachOther(t *testing.T) {
 	one, two := h.runs("one", "agent", "--data-dir", "one"), h.runs("two", "agent", "--data-dir", "two")
 
 	refusal := h.do("join", "--agent", "one", two.addr)
+	h.wantContains(refusal.err, `"parley ca sync --join ADDRESS"`)
 	for _, n := range []*node{one, two} {
-		h.followQuotedAdvice(refusal.err, "ADDRESS", n.addr)
+		// The result is partial, because the node has not reached its cluster.
+		h.wantOutput(6, []string{"in effect at 1 of 1"}, "ca", "sync", "--join", n.addr)
 	}
 	h.must("join", "--agent", "one", two.addr)
 	h.must("send", "--agent", "one", "--wait", "two", "hello")
