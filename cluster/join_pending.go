@@ -29,7 +29,7 @@ func (n *Node) checkJoinedLocked() error {
 	if n.view.hasMetPeer() {
 		return nil
 	}
-	if name := n.view.onlyMember.name; name != "" {
+	if name := n.view.onlyMember; name != "" {
 		return &wiring.NotJoinedError{Awaits: wiring.AwaitsOnlyMember, Member: name, Expected: []string{"the peers of " + name}}
 	}
 	j, issuers := n.joiner, n.otherIssuers()
@@ -48,37 +48,28 @@ func (n *Node) checkJoinedLocked() error {
 	return &wiring.NotJoinedError{Awaits: awaits, Expected: expected, IsNew: j.peerCache.IsNew()}
 }
 
-// onlyMember is the one node that an observer has met, for as long as it has met no other.
-type onlyMember struct {
-	name       string
-	isStranded bool // it has answered that it has not joined its cluster
-}
-
-// checkOnlyMember asks an observer's only member whether it is the whole cluster, and reports whether to ask again. If
-// the member has not joined, the observer has not either.
+// checkOnlyMember asks an observer's only member whether it has joined its cluster, and reports whether to ask again.
+// The observer has not joined until the member says so.
 func (j *joiner) checkOnlyMember(ctx context.Context) (isPending bool) {
 	n := j.node
 	n.mu.RLock()
-	member := n.table.Current(n.view.onlyMember.name)
+	member := n.table.Current(n.view.onlyMember)
 	n.mu.RUnlock()
 	if n.view.hasMetPeer() || !member.Alive() {
 		return false
 	}
-	asking, cancel := mlnet.WithRoundTripTimeout(ctx, n.timing.scaled(n.settings.profile.dial), exchangeTrips)
+	ctx, cancel := mlnet.WithRoundTripTimeout(ctx, n.timing.scaled(n.settings.profile.dial), exchangeTrips)
 	defer cancel()
-	result, err := j.query(asking, n.dialer.Addr(member), false)
+	result, err := j.query(ctx, n.dialer.Addr(member), false)
+	if err != nil {
+		n.quiet.Warn("cannot ask the only member whether it has joined its cluster; retrying", "peer", member.Name, "err", err)
+		return true
+	}
+	if result.view.IsStranded {
+		return true
+	}
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	switch only := &n.view.onlyMember; {
-	case err == nil && result.view.IsStranded:
-		only.isStranded = true
-		return true
-	case err != nil && (only.isStranded || ctx.Err() != nil):
-		return true
-	case err != nil:
-		// Rely on the member, because refusing would also disable a healthy cluster of one.
-		n.quiet.Warn("cannot ask the only member whether it has joined its cluster", "peer", member.Name, "err", err)
-	}
 	n.view.metPeer.Store(true)
 	n.view.advance()
 	n.view.noteChange()

@@ -149,7 +149,7 @@ type view struct {
 	// Node.mu guards this block.
 	subscribers map[*subscription]struct{}
 	joinedAt    time.Time // when the node last stopped being alone
-	onlyMember  onlyMember
+	onlyMember  string    // the one node that an observer has met, until hasMetPeer is true
 }
 
 func newView(n *Node) *view {
@@ -167,10 +167,10 @@ func (v *view) living() int { return int(v.alive.Load()) }
 func (v *view) hasMetPeer() bool { return v.metPeer.Load() }
 
 func (v *view) noteRecord(r *roster.Record) {
-	switch only := &v.onlyMember; {
+	switch {
 	case !r.Alive() || r.Key == v.node.key || v.hasMetPeer():
-	case v.node.settings.Observer && (only.name == "" || only.name == r.Name):
-		only.name = r.Name
+	case v.node.settings.Observer && (v.onlyMember == "" || v.onlyMember == r.Name):
+		v.onlyMember = r.Name
 	default:
 		v.metPeer.Store(true)
 	}

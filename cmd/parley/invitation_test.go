@@ -169,6 +169,8 @@ func TestIssuerWithSilentSeedsInvitesAndEnrolls(t *testing.T) {
 	h.must("context", "add", "remote", "--join", h.invitation("admin"))
 	publisher := h.start("", "publish", "--context", "remote", "--wait", "--timeout", "2m", "news", "hello")
 	h.wantOutput(6, []string{"reached only host1"}, "ca", "revoke", "stolen", "--context", "remote")
+	h.script("policy.txt", "node:* * *\n")
+	h.wantOutput(6, []string{"has not joined its cluster"}, "ca", "policy", "policy.txt")
 	h.wantOutput(2, []string{"reached only host1"}, "members", "--context", "remote")
 
 	h.runs("host2", "agent", "--join", invitation).awaitStderr("joined")

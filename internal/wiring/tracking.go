@@ -83,7 +83,7 @@ const (
 	AwaitsSeeds           Awaited = iota
 	AwaitsInvitationSeeds         // the node cannot run without them
 	AwaitsRemembered              // the node has no seeds, but remembers members
-	AwaitsOnlyMember              // the node is an observer, and the one member that it has found has not joined
+	AwaitsOnlyMember              // the node is an observer, and its only member has not confirmed that it has joined
 )
 
 // Reason describes the state without a remedy.
@@ -92,7 +92,7 @@ func (e *NotJoinedError) Reason() string {
 	case AwaitsRemembered:
 		return "none of the members that it remembers has responded (" + expected + ")"
 	case AwaitsOnlyMember:
-		return "it has reached only " + e.Member + ", which has not reached the other nodes"
+		return "it has reached only " + e.Member + ", which has not confirmed that it has joined"
 	default:
 		return "none of its seeds has responded (" + expected + ")"
 	}

@@ -1,0 +1,28 @@
+package cluster
+
+import (
+	"net/netip"
+	"testing"
+
+	"github.com/parley-mesh/parley/cluster/internal/roster"
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/wiring"
+)
+
+func TestObserverHasNotJoinedUntilItsOnlyMemberAnswers(t *testing.T) {
+	gone := start(t, "gone")
+	addr := netip.MustParseAddrPort(gone.Addr())
+	must(t, gone.Close())
+	observer := start(t, "observer", asObserver)
+	member := roster.New(addr, nil, codec.Metadata{Name: "gone", Instance: 1, Epoch: 1}, nil)
+	observer.mu.Lock()
+	observer.storeLocked(member.With(roster.Alive))
+	observer.mu.Unlock()
+
+	if !observer.joiner.checkOnlyMember(t.Context()) {
+		t.Error("the observer will not ask again")
+	}
+	if err := observer.checkJoined(); !wiring.IsNotJoined(err) {
+		t.Errorf("got %v, want an error for a node that has not joined", err)
+	}
+}
