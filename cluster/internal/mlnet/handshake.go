@@ -17,6 +17,7 @@ import (
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/auth/trust"
 	"github.com/parley-mesh/parley/internal/net/middlebox"
+	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 )
 
@@ -83,6 +84,7 @@ func configOfKeys(keys []*Key) *tls.Config {
 	var shared *Key // the key that the server chose
 	return &tls.Config{
 		MinVersion:             tls.VersionTLS13,
+		CurvePreferences:       protocol.Curves(),
 		NextProtos:             protocols,
 		ClientAuth:             tls.RequireAnyClientCert,
 		SessionTicketsDisabled: true, // so that no session outlives its key
