@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cluster/internal/mlnet"
+	"github.com/parley-mesh/parley/cluster/internal/seeds"
 	"github.com/parley-mesh/parley/cluster/internal/share"
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/auth/charter"
@@ -81,16 +82,21 @@ func (n *Node) ReloadIdentity() error {
 const adviceIdentity = "give the node an identity (parley.Config.Identity, cluster.Config.Security or --identity)"
 
 // Warnings lists security settings that probably do not work as intended, including those from
-// [identity.Identity.Warnings]. It also warns if a node offers services to other hosts with only a [Config.Key]. The
-// node logs each warning when it first applies.
+// [identity.Identity.Warnings]. A node without an identity has a warning if it offers services to other hosts with only
+// a [Config.Key].
 func (n *Node) Warnings() []identity.Warning {
 	switch {
 	case n.identity != nil:
 		return slices.Concat(n.identity.Warnings(), n.revocations.warnings(), n.Keys().warnings())
-	case n.publisher.hasOfferedOpenly():
+	case n.Keys() != nil && !n.transport.Bound.Addr().IsLoopback() && len(n.record(n.key).Services) > 0:
 		return []identity.Warning{keyAlone}
 	}
 	return nil
+}
+
+var keyAlone = identity.Warning{
+	Problem: "a gossip key protects only the member list, so messages are neither authenticated nor encrypted",
+	Detail:  "any host that can reach this node can send messages under any name; " + adviceIdentity,
 }
 
 // Rejections returns the members whose certificates are no longer valid, followed by the 32 most recent peers
@@ -194,7 +200,13 @@ func OpenSecurity(ctx context.Context, dir, invitation string, cfg Config) (*Sec
 	if _, err := cfg.parseSeeds(cfg.RetryJoin); err != nil {
 		return nil, &ConfigError{Field: "RetryJoin", Err: err}
 	}
-	out, err := newOutbound(&cfg)
+	var source netip.Addr
+	if invitation != "" {
+		if bind, err := cfg.resolveBind(ctx); err == nil && seeds.IsLocal(nil, bind.Addr()) { // Start reports a bad address
+			source = bind.Addr()
+		}
+	}
+	out, err := newOutbound(&cfg, source)
 	if err != nil {
 		return nil, &ConfigError{Field: "Proxy", Err: err}
 	}

@@ -113,7 +113,7 @@ func (v *verifier) noteRejection(peer net.Addr, err error) {
 	if err == mlnet.ErrForeignPacket {
 		n.Keys().notifyWatchers()
 	}
-	if err == mlnet.ErrNoMember || mlnet.IsPeerClosed(err) { // typical of port scanners and health checks
+	if err == mlnet.ErrNoMember || err == mlnet.ErrNoCookie || mlnet.IsPeerClosed(err) { // typical of port scanners and health checks
 		n.quiet.Debug("dropped a "+what+" at the gossip port", "peer", peer.String(), "err", err)
 		return
 	}

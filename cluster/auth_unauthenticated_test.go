@@ -46,7 +46,7 @@ func forgedAlive(t testing.TB, n *Node, name string) []byte {
 
 // Without a gossip key, one packet can forge a member. With a key, the packet has no effect.
 func TestGossipKeyBlocksForgedPackets(t *testing.T) {
-	open, keyed := start(t, "node1"), start(t, "node1", withKey(testKey))
+	open, keyed := start(t, "node1", insecure), start(t, "node1", insecure, withKey(testKey))
 	send := func(n *Node, b []byte) {
 		conn, err := net.Dial("udp", n.Addr())
 		if err != nil {

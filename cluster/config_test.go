@@ -3,7 +3,6 @@ package cluster
 import (
 	"errors"
 	"fmt"
-	"log/slog"
 	"net"
 	"net/netip"
 	"os"
@@ -82,7 +81,7 @@ func TestPortInUse(t *testing.T) {
 	}
 	_ = udp.Close()
 	start(t, "node2", withBind(addr))
-	if _, err = tryStart(t, "node3", withBind("192.0.2.77:0")); !errors.Is(err, syscall.EADDRNOTAVAIL) || !strings.Contains(err.Error(), "not an address of this machine") {
+	if _, err = tryStart(t, "node3", insecure, withBind("192.0.2.77:0")); !errors.Is(err, syscall.EADDRNOTAVAIL) || !strings.Contains(err.Error(), "not an address of this machine") {
 		t.Errorf("got error %v, want EADDRNOTAVAIL with an explanation", err)
 	}
 }
@@ -105,7 +104,7 @@ func TestBindAndAdvertise(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()
-			n := start(t, "node1", func(cfg *Config) { cfg.Bind, cfg.Advertise = c.bind, c.advertise })
+			n := start(t, "node1", insecure, func(cfg *Config) { cfg.Bind, cfg.Advertise = c.bind, c.advertise })
 			addr := netip.MustParseAddrPort(n.Addr())
 			port := c.port
 			if port == 0 {
@@ -124,30 +123,12 @@ func TestBindAndAdvertise(t *testing.T) {
 	}
 }
 
-func TestWarnsOfUnauthenticatedGossipBeyondLoopback(t *testing.T) {
-	for _, c := range []struct {
-		bind string
-		key  []byte
-		warn bool
-	}{
-		{"0.0.0.0:0", nil, true},
-		{"0.0.0.0:0", make([]byte, 32), false},
-		{"127.0.0.1:0", nil, false},
-	} {
-		log := &recorder{}
-		start(t, "node1", withBind(c.bind), func(cfg *Config) { cfg.Key, cfg.Logger = c.key, log.logger(slog.LevelInfo) })
-		if log.has("WARN", "gossip is not authenticated") != c.warn {
-			t.Errorf("%s with a key of %d bytes: got warning %t, want %t", c.bind, len(c.key), !c.warn, c.warn)
-		}
-	}
-}
-
 func TestWildcardBindAdvertisesReachableAddress(t *testing.T) {
 	for _, bind := range []string{"0.0.0.0:0", "[::]:0"} {
 		t.Run(bind, func(t *testing.T) {
 			t.Parallel()
 			log := &recorder{}
-			a, err := tryStart(t, "node1", withBind(bind), func(c *Config) { c.Logger = log.logger(-4) })
+			a, err := tryStart(t, "node1", insecure, withBind(bind), func(c *Config) { c.Logger = log.logger(-4) })
 			if err != nil {
 				t.Skipf("cannot listen on %s: %v", bind, err)
 			}
@@ -161,7 +142,7 @@ func TestWildcardBindAdvertisesReachableAddress(t *testing.T) {
 				}
 				t.Skip("this machine has no address but loopback")
 			}
-			b := start(t, "node2", withBind(bind))
+			b := start(t, "node2", insecure, withBind(bind))
 			join(t, b, a)
 			converge(t, a, b)
 			if err := a.Advertise("mail", ":1234"); err != nil {

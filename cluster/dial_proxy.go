@@ -3,7 +3,7 @@ package cluster
 import (
 	"errors"
 	"fmt"
-	"net"
+	"net/netip"
 
 	"github.com/parley-mesh/parley/cluster/internal/mlnet"
 	"github.com/parley-mesh/parley/cluster/internal/seeds"
@@ -17,13 +17,12 @@ type outbound struct {
 	proxied    bool
 }
 
-func newOutbound(c *Config) (outbound, error) {
-	direct := outbound{network: c.wired().Network, lookupSeed: c.hooks.lookup}
+// newOutbound returns the network of a node that is bound to source. It may reach any user's programs, so a private node
+// does not use it for its peers.
+func newOutbound(c *Config, source netip.Addr) (outbound, error) {
+	direct := outbound{network: c.wired().Network, lookupSeed: c.lookup()}
 	if direct.network == nil {
-		direct.network = mlnet.System()
-	}
-	if direct.lookupSeed == nil {
-		direct.lookupSeed = net.DefaultResolver.LookupNetIP
+		direct.network = mlnet.System(underlay.Binding{Addr: source})
 	}
 	if c.Proxy == "" {
 		return direct, nil
@@ -40,7 +39,7 @@ func newOutbound(c *Config) (outbound, error) {
 }
 
 func (s *settings) applyProxy() (err error) {
-	s.outbound, err = newOutbound(&s.Config)
+	s.outbound, err = newOutbound(&s.Config, netip.Addr{})
 	if err != nil || !s.proxied {
 		return err
 	}

@@ -20,7 +20,7 @@ func (d *dialer) shareForeign(port uint16) (stop func()) { return d.ports.ShareF
 func (d *dialer) Share(ln net.Listener) net.Listener { return d.ports.Share(ln) }
 
 func (d *dialer) dialOwnPort(ctx context.Context, port uint16) (net.Conn, error) {
-	return d.node.transport.Network.DialContext(ctx, d.ownAddr(port).String())
+	return d.node.settings.network.DialContext(ctx, d.ownAddr(port).String())
 }
 
 // dialOwnGossipPort connects to one of this node's shared ports through its own gossip port. port.Confirm must be

@@ -54,7 +54,7 @@ func deadAddr(t testing.TB) string {
 
 func TestJoinErrors(t *testing.T) {
 	n := start(t, "node1", func(c *Config) { c.hooks.lookup = lookupNothing })
-	wild := start(t, "node1", withBind("0.0.0.0:0"), func(c *Config) { c.Advertise = "127.0.0.1" })
+	wild := start(t, "node1", insecure, withBind("0.0.0.0:0"), func(c *Config) { c.Advertise = "127.0.0.1" })
 	_, wildPort, _ := net.SplitHostPort(wild.Addr())
 	greeter, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {

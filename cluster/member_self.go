@@ -36,7 +36,6 @@ type publisher struct {
 	flushPending      atomic.Bool
 	shortSeals        atomic.Bool // signatures carry only the certificate's fingerprint
 	certificatePacket atomic.Pointer[certificatePacket]
-	offeredOpenly     atomic.Bool // warnOfKeyAlone has logged its warning
 }
 
 func newPublisher(n *Node) *publisher {

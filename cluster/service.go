@@ -4,14 +4,12 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"maps"
 	"net"
 	"net/netip"
 	"strings"
 
 	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/net/underlay"
 )
@@ -40,7 +38,6 @@ import (
 //   - [*codec.LimitError] if there are too many services, or if tags fill the 512 bytes of metadata.
 //   - [ErrClosed].
 func (n *Node) Advertise(service, endpoint string) error {
-	n.publisher.warnOfKeyAlone()
 	endpoint = n.publisher.atOwnAddress(endpoint)
 	return n.publisher.update("advertise "+service, func() error { return n.publisher.offerLocked(service, endpoint) })
 }
@@ -53,7 +50,7 @@ func (n *Node) Withdraw(service string) error {
 
 // SetTags replaces all of this node's tags, which are key-value metadata that every member can read. A key
 // consists of 1 to 63 ASCII letters, digits, dots, underscores, hyphens and slashes, and starts with a letter
-// or digit; "parley/services" is reserved. A value is up to 128 bytes of printable UTF-8; see [codec.ValidTag].
+// or digit; "parley/services" and "parley/cookie" are reserved. A value is up to 128 bytes of printable UTF-8; see [codec.ValidTag].
 //
 // Keep tags short, because every member gossips them. They share 512 bytes of metadata with the first few
 // services and, with [Config.Security], a signature of about 290 bytes.
@@ -61,7 +58,11 @@ func (n *Node) Withdraw(service string) error {
 // On error, the tags are unchanged. Errors: [*codec.NameError], [*codec.LimitError], [ErrClosed].
 func (n *Node) SetTags(tags map[string]string) error {
 	return n.publisher.update("set tags", func() error {
-		return n.publisher.fitLocked(func(md *codec.Metadata) { md.Tags = maps.Clone(tags) })
+		all, err := n.settings.withCookie(tags)
+		if err != nil {
+			return err
+		}
+		return n.publisher.fitLocked(func(md *codec.Metadata) { md.Tags = all })
 	})
 }
 
@@ -78,7 +79,7 @@ func (n *Node) DialService(ctx context.Context, node, service string) (net.Conn,
 	}
 	conn, err := n.dialer.Dial(ctx, node, service, at.HostPort())
 	if err == underlay.ErrDirect {
-		conn, err = n.transport.Network.DialContext(ctx, at.HostPort())
+		conn, err = n.settings.network.DialContext(ctx, at.HostPort())
 	}
 	if err != nil {
 		return nil, fmt.Errorf("cluster: dial %s of %s: %w", service, node, err)
@@ -180,23 +181,3 @@ func (p *publisher) fitsMetadataLocked(service, endpoint string) bool {
 	}
 	return all >= 0 && withSlash >= 0
 }
-
-var keyAlone = identity.Warning{
-	Problem: "a gossip key protects only the member list, so messages are neither authenticated nor encrypted",
-	Detail:  "any host that can reach this node can send messages under any name; " + adviceIdentity,
-}
-
-// warnOfKeyAlone logs the keyAlone warning once, if it applies. It is called when a service is advertised, because a
-// node without services has only gossip to protect.
-func (p *publisher) warnOfKeyAlone() {
-	n := p.node
-	if n.identity != nil || n.Keys() == nil || n.transport.Bound.Addr().IsLoopback() {
-		return
-	}
-	if p.offeredOpenly.CompareAndSwap(false, true) {
-		// Bypass the queue, so that the line is written before Advertise returns.
-		n.logQueue.To.Warn(keyAlone.String(), "bind", n.transport.Bound.String())
-	}
-}
-
-func (p *publisher) hasOfferedOpenly() bool { return p.offeredOpenly.Load() }

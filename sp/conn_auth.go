@@ -94,10 +94,11 @@ func (set *settings) callIdentify(ctx context.Context, c ConnInfo) (name string,
 	return set.Identify(ctx, c)
 }
 
-// withNodeOf returns cfg with the router and the identity of the node behind dir. It omits the identity if cfg has its
-// own authentication, and fails if dir is a wrapper that hides the identity. A Plain cfg is returned unchanged, because
-// routed connections would bypass the firewall that may be its only protection.
+// withNodeOf returns cfg with the binding, the router and the identity of the node behind dir. It omits the identity if
+// cfg has its own authentication, and fails if dir is a wrapper that hides the identity. A Plain cfg gets only the binding,
+// because routed connections would bypass the firewall that may be its only protection.
 func (cfg Config) withNodeOf(dir Directory) (Config, error) {
+	cfg.wired().Binding = wiring.BindingOf(dir)
 	if cfg.Plain {
 		return cfg, nil
 	}

@@ -45,8 +45,8 @@ func TestCheckWarnsOfKeyAlone(t *testing.T) {
 	h := newHost(t)
 	h.must("keygen", "--out", "key")
 	r := h.do("agent", "--check", "--name", "node1", "--bind", "0.0.0.0:0", "--key-file", "key", "--insecure")
-	if r.code != 0 || !strings.Contains(r.err, "protects only the member list") {
-		t.Errorf("got %+v, want success with a warning about the key", r)
+	if r.code != 0 || !strings.Contains(r.err, "can read its messages") {
+		t.Errorf("got %+v, want success with a warning, despite the key", r)
 	}
 }
 

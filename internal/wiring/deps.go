@@ -24,6 +24,10 @@ func RouterOf(directory any) underlay.Router {
 	return nil
 }
 
+func BindingOf(directory any) underlay.Binding {
+	return resolve[Bound](directory, standalone{}).Binding()
+}
+
 func LeafCheckerOf(directory any) LeafChecker { return resolve[LeafChecker](directory, standalone{}) }
 
 func LeafTrackerOf(directory any) LeafTracker {
@@ -80,6 +84,7 @@ func resolve[I any](v any, fallback I) I {
 type standalone struct{}
 
 func (standalone) Network() underlay.Network                           { return nil }
+func (standalone) Binding() underlay.Binding                           { return underlay.Binding{} }
 func (standalone) Ticker() await.AlignedTicker                         { return await.NewAlignedTicker() }
 func (standalone) IsLeaf(string) bool                                  { return false }
 func (standalone) FetchServices(context.Context, string, string) error { return nil }

@@ -44,6 +44,7 @@ type PutRequest struct {
 // Options are the settings of a component that only Parley itself may change.
 type Options struct {
 	Network     underlay.Network // nil means the system's network
+	Binding     underlay.Binding // of the node that the component runs on
 	Interceptor *Interceptor     // nil unless parley.Config.Intercept is set
 	ByTopic     bool             // see parley.Config.OrderByTopic
 

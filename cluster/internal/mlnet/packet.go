@@ -42,7 +42,7 @@ func (t *Transport) readPackets() {
 			continue
 		}
 		from = netip.AddrPortFrom(from.Addr().Unmap(), from.Port())
-		packet, err := t.Keys().Decrypt(buf[:size])
+		packet, err := t.openPacket(buf[:size], from)
 		if err == nil {
 			err = wire.CheckPacket(packet)
 		}
@@ -110,7 +110,7 @@ func (t *Transport) WriteToAddress(packet []byte, a memberlist.Address) (time.Ti
 	t.noteMemberGossip(packet)
 	t.echoes.note(packet, time.Now())
 	t.distances.noteSent(packet, a.Name, to)
-	_, err = t.udp.WriteToUDPAddrPort(t.Keys().Encrypt(packet), to)
+	err = t.writePacket(packet, a.Name, to)
 	if t.skipsProbe(packet) {
 		err = errOverloaded
 	}

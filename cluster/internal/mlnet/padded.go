@@ -26,7 +26,7 @@ func (t *Transport) SendPadded(key string, to netip.AddrPort, size int) (acked <
 	}
 	const least = 32 // shorter strings have a shorter header
 	packet := ping(least + size - len(ping(least)))
-	_, _ = t.udp.WriteToUDPAddrPort(t.Keys().Encrypt(packet), to) // an error counts as a lost probe
+	_ = t.writePacket(packet, key, to) // an error counts as a lost probe
 	return p.acked
 }
 

@@ -4,16 +4,16 @@ import (
 	"context"
 	"net"
 	"net/netip"
-	"sync"
 	"syscall"
-	"time"
 
+	"github.com/parley-mesh/parley/internal/net/tcp"
 	"github.com/parley-mesh/parley/internal/net/underlay"
 )
 
-type system struct{}
+type system struct{ binding underlay.Binding }
 
-func System() underlay.Network { return system{} }
+// System returns the operating system's network, as seen by a node with the given binding.
+func System(b underlay.Binding) underlay.Network { return system{b} }
 
 func (system) Listen(addr string) (net.Listener, error) {
 	var lc net.ListenConfig
@@ -21,8 +21,8 @@ func (system) Listen(addr string) (net.Listener, error) {
 	return lc.Listen(context.Background(), "tcp", addr)
 }
 
-func (system) DialContext(ctx context.Context, addr string) (net.Conn, error) {
-	return new(net.Dialer).DialContext(ctx, "tcp", addr)
+func (s system) DialContext(ctx context.Context, addr string) (net.Conn, error) {
+	return tcp.Dial(ctx, net.Dialer{}, s.binding, "tcp", addr)
 }
 
 func (system) ListenPacket(addr netip.AddrPort) (underlay.PacketConn, error) {
@@ -36,33 +36,15 @@ func (system) ListenPacket(addr netip.AddrPort) (underlay.PacketConn, error) {
 
 // DialFrom binds the socket even if local is zero, because the kernel may share an unbound socket's source port with
 // other connections.
-func (system) DialFrom(ctx context.Context, local, to netip.AddrPort) (net.Conn, error) {
+func (s system) DialFrom(ctx context.Context, local, to netip.AddrPort) (net.Conn, error) {
+	if !local.IsValid() {
+		local = netip.AddrPortFrom(s.binding.Source(to.Addr()), 0)
+	}
 	dialer := net.Dialer{
 		LocalAddr: net.TCPAddrFromAddrPort(local),
 		Control:   func(_, _ string, c syscall.RawConn) error { return c.Control(shareLocalPort) },
 	}
-	return dialer.DialContext(ctx, "tcp", to.String())
+	return tcp.Dial(ctx, dialer, s.binding, "tcp", to.String())
 }
 
-var interfaces struct {
-	sync.Mutex
-	networks []netip.Prefix
-	read     time.Time
-}
-
-func (system) Networks() []netip.Prefix {
-	interfaces.Lock()
-	defer interfaces.Unlock()
-	if time.Since(interfaces.read).Abs() < time.Second {
-		return interfaces.networks
-	}
-	interfaces.networks = nil
-	interfaces.read = time.Now()
-	addrs, _ := net.InterfaceAddrs() // on error, no other host counts as a neighbor
-	for _, addr := range addrs {
-		if prefix, err := netip.ParsePrefix(addr.String()); err == nil && prefix.Addr().IsGlobalUnicast() {
-			interfaces.networks = append(interfaces.networks, prefix)
-		}
-	}
-	return interfaces.networks
-}
+func (system) Networks() []netip.Prefix { return tcp.Networks() }

@@ -41,6 +41,9 @@ func NameOf(key string) string {
 	return name
 }
 
+// CookieTag is the tag in which a node gossips Record.Cookie.
+const CookieTag = "parley/cookie"
+
 // Record describes one instance. A record in a Table is immutable, so reading it needs no lock.
 type Record struct {
 	// The instance itself provides these fields.
@@ -51,6 +54,7 @@ type Record struct {
 	Raw            []byte         // as gossiped: the encoded Metadata, or a signed codec.Record that contains it
 	Stamp          uint64         // when it was signed, in Unix milliseconds; 0 if unsigned
 	Seal           []byte         // a suffix of Raw; nil if unsigned
+	Cookie         string         // a secret that is removed from Tags; see mlnet.Cookies
 
 	// This node derives these fields. Inherit carries them over to the instance's next record.
 	Status         Status
@@ -75,6 +79,10 @@ func New(addr netip.AddrPort, raw []byte, md codec.Metadata, hosts *Hosts) *Reco
 	if codec.IsRecord(raw) {
 		signed, _ := codec.ParseRecord(raw)
 		r.Stamp, r.Seal = signed.Stamp, signed.Seal
+	}
+	if r.Cookie = md.Tags[CookieTag]; r.Cookie != "" {
+		r.Tags = maps.Clone(md.Tags)
+		delete(r.Tags, CookieTag)
 	}
 	if md.Leaving {
 		r.Status = Left

@@ -76,7 +76,9 @@ func (cfg Config) ExpectedAddr() (string, error) {
 		return net.JoinHostPort(host, port), nil
 	}
 	// Start a temporary hidden node, which picks the same network interface as the agent will.
-	probe, err := cluster.Start(cluster.Config{Name: cfg.Cluster.Name, Bind: net.JoinHostPort(host, "0"), Hidden: true, Logger: slog.New(slog.DiscardHandler)})
+	probe, err := cluster.Start(cluster.Config{
+		Name: cfg.Cluster.Name, Bind: net.JoinHostPort(host, "0"), Hidden: true, Observer: true, Insecure: true, Logger: slog.New(slog.DiscardHandler),
+	})
 	if err != nil {
 		return "", StartFault(cfg.Cluster, err)
 	}

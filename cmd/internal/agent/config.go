@@ -2,7 +2,6 @@ package agent
 
 import (
 	"cmp"
-	"errors"
 	"fmt"
 	"log/slog"
 	"os"
@@ -18,6 +17,7 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/transfer/tunnel"
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/control/socket"
+	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/outbox"
 	"github.com/parley-mesh/parley/unicast"
 )
@@ -31,7 +31,6 @@ type Config struct {
 	Join      []string       // seed addresses; at least one must respond
 	HostNamed bool           // Cluster.Name defaulted to the host name
 	Invited   bool           // the identity comes from an invitation, so an empty Bind means all interfaces
-	Insecure  bool           // allow connections from other machines even without an identity
 	Groups    []string       // groups to be a member of, such as "@workers"
 	Version   string
 
@@ -104,14 +103,11 @@ func (cfg Config) socketPath() string {
 }
 
 func (cfg Config) checkNode() error {
-	if cfg.Cluster.Security == nil && cfg.Invited { // leaf settings require an identity, which enrollment has yet to create
+	if cfg.Cluster.Security == nil && cfg.Invited { // these settings require an identity, which enrollment has yet to create
+		cfg.Cluster.Insecure, cfg.Cluster.Cluster = true, cmp.Or(cfg.Cluster.Cluster, wiring.NoClusterName)
 		cfg.Cluster.Leaf = cluster.LeafAuto
 		cfg.Cluster.Proxy = ""
 		cfg.Cluster.SavePower = false
-	} else if cfg.Cluster.Security == nil && !cfg.Insecure {
-		if err := checkLoopbackOnly(cfg.Cluster); err != nil {
-			return err
-		}
 	}
 	if info, err := os.Stat(cfg.Files); cfg.Files != "" && (err != nil || !info.IsDir()) {
 		return fmt.Errorf("--files: %s is not a directory; specify an existing directory", cfg.Files)
@@ -154,8 +150,8 @@ func (cfg Config) Warnings() (all []string) {
 		}
 		return all
 	}
-	if open, ok := errors.AsType[*OpenError](checkLoopbackOnly(cfg.Cluster)); ok && !cfg.Invited {
-		all = append(all, fmt.Sprintf(`%v. To create a secured cluster, run "parley init %s"`, open, open.Name))
+	if cfg.Cluster.Insecure && !cfg.Invited {
+		all = append(all, insecureWarning(cfg.Cluster.Name))
 	}
 	return all
 }

@@ -34,4 +34,4 @@ func (a *Agent) identity() *api.Identity {
 	return out
 }
 
-func (a *Agent) insecure() bool { return !a.HasIdentity() && checkLoopbackOnly(a.cfg.Cluster) != nil }
+func (a *Agent) insecure() bool { return !a.HasIdentity() && a.cfg.Cluster.Insecure }

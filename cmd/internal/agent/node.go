@@ -27,22 +27,10 @@ type Node struct {
 
 var _ api.Sender = (*Node)(nil)
 
-type NodeConfig struct {
-	Cluster  cluster.Config
-	Insecure bool // allow connections from other machines without an identity
-}
-
 // StartNode starts a node that only sends. Other nodes do not see it until it joins.
-func StartNode(cfg NodeConfig) (*Node, error) {
-	return startNode(parley.Config{Cluster: cfg.Cluster}, cfg.Insecure)
-}
+func StartNode(cfg cluster.Config) (*Node, error) { return startNode(parley.Config{Cluster: cfg}) }
 
-func startNode(cfg parley.Config, insecure bool) (*Node, error) {
-	if cfg.Cluster.Security == nil && !insecure {
-		if err := checkLoopbackOnly(cfg.Cluster); err != nil {
-			return nil, err
-		}
-	}
+func startNode(cfg parley.Config) (*Node, error) {
 	preset.Agent(&cfg)
 	n, err := parley.Start(cfg)
 	if err != nil {

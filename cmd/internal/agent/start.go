@@ -125,7 +125,7 @@ func (a *Agent) openNode() (err error) {
 	a.Node, err = startNode(parley.Config{
 		Cluster: a.cfg.Cluster, Mail: a.cfg.Mail, Outbox: a.cfg.Outbox, Inbox: inbox,
 		Handler: a.mux, BroadcastHandler: a.hub, InboxHandler: outbox.HandlerFunc(a.hub.HandleOutbox),
-	}, a.cfg.Insecure)
+	})
 	if err != nil {
 		return err
 	}
@@ -167,9 +167,7 @@ func (a *Agent) serve() {
 	}
 	a.server = server.Serve(a.ports.control, backend, a.log)
 	if a.insecure() {
-		a.log.Warn("INSECURE: any host that can reach this node can read its messages and claim any name; "+
-			"to create a secured cluster, run \"parley init "+a.Cluster.Name()+"\"",
-			"bind", a.cfg.Cluster.Bind)
+		a.log.Warn("INSECURE: "+insecureWarning(a.Cluster.Name()), "bind", a.cfg.Cluster.Bind)
 	}
 	if a.HasIdentity() {
 		a.watchers.Go(a.watchExpiry)

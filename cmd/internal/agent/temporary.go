@@ -62,12 +62,12 @@ func Dial(ctx context.Context, cfg TemporaryConfig) (*Temporary, error) {
 	member := cluster.Config{
 		Name:    "cli-" + strings.ToLower(rand.Text()[:10]),
 		Cluster: cfg.Cluster, Bind: bind, Advertise: advertise, Profile: cfg.Profile, Key: cfg.Key, Security: cfg.Security,
-		Observer: true, Proxy: cfg.Proxy, NoLeafDirect: cfg.NoLeafDirect, Logger: cfg.Logger,
+		Observer: true, Insecure: cfg.Insecure, Proxy: cfg.Proxy, NoLeafDirect: cfg.NoLeafDirect, Logger: cfg.Logger,
 	}
 	if cfg.Security != nil {
 		member.Name = cfg.Security.Identity.Name()
 	}
-	n, err := StartNode(NodeConfig{Cluster: member, Insecure: cfg.Insecure})
+	n, err := StartNode(member)
 	if err != nil {
 		return nil, startFault("cannot join for this call ("+api.NotDelivered+"): ", err)
 	}
@@ -104,7 +104,7 @@ func (cfg TemporaryConfig) discover(ctx context.Context) (seeds []string, err er
 	for _, seed := range cfg.Seeds {
 		found := []string{seed}
 		if source := discover.Parse(seed); source.Kind != "" {
-			found, err = discover.Finder{Resolver: resolver, Run: cfg.SeedCommand}.Find(ctx, source)
+			found, err = discover.Finder{Run: cfg.SeedCommand}.Find(ctx, source)
 		}
 		seeds = append(seeds, found[:min(len(found), maxDiscovered)]...)
 	}
@@ -136,7 +136,7 @@ func sourceAddr(ctx context.Context, seed string) (netip.Addr, error) {
 	if _, _, err := net.SplitHostPort(seed); err != nil {
 		seed = net.JoinHostPort(strings.Trim(seed, "[]"), strconv.Itoa(cluster.DefaultPort))
 	}
-	conn, err := (&net.Dialer{Resolver: resolver}).DialContext(ctx, "udp", seed)
+	conn, err := new(net.Dialer).DialContext(ctx, "udp", seed)
 	if op, ok := errors.AsType[*net.OpError](err); ok {
 		err = op.Err // drop the "dial udp" prefix
 	}

@@ -120,7 +120,7 @@ func (o *agentOptions) Flags(f *command.Flags) {
 	o.DialFlags(f, "Network")
 	f.Int(&o.mtu, "mtu", "limit gossip IP packets to `BYTES`, for tunnels that drop fragments; set it on all nodes (default: 1453)").
 		Heading("Network")
-	f.Bool(&o.Insecure, "insecure", "allow connections from other machines without an --identity; any of them can read messages and claim any name").Dangerous().Heading("Security")
+	f.Bool(&o.Insecure, "insecure", "allow connections from other machines and users without an --identity; any of them can read messages and claim any name").Dangerous().Heading("Security")
 	f.SeedsOrInvitation(&o.join, "join", "join through the seed at `HOST:PORT` or with an invitation, and fail if no seed responds; repeatable").Heading("Cluster")
 	f.SeedsOrInvitation(&o.retryJoin, "retry-join", "like --join, but keep retrying the seed at `HOST:PORT` or the invitation; repeatable").Heading("Cluster")
 	f.List(&o.endpoints, "endpoints", "allow other nodes to offer services at hosts in `NETWORK`, such as 10.1.0.0/16 or example.com, in addition to their own address; repeatable").

@@ -138,10 +138,10 @@ func (o *agentOptions) readCluster(member membership, cfg *agent.Config, log *sl
 	if err != nil {
 		return err
 	}
-	cfg.Insecure, cfg.HostNamed = member.insecure, o.name == "" && member.name == ""
+	cfg.HostNamed = o.name == "" && member.name == ""
 	cfg.Cluster = cluster.Config{
 		Name: name, Cluster: member.cluster, Bind: o.bind, Advertise: o.advertise, MTU: o.mtu, Proxy: o.Proxy,
-		Profile: cluster.Profile(o.Profile), Key: member.key, Security: member.security, Tags: tags,
+		Profile: cluster.Profile(o.Profile), Key: member.key, Security: member.security, Insecure: member.insecure, Tags: tags,
 		RetryJoin: o.retryJoin, DataDir: o.dataDir, Logger: log,
 		SeedCommand: seedCommands(slices.Concat(o.join, o.retryJoin)),
 	}

@@ -154,7 +154,7 @@ func (o *agentOptions) planMembership() (m membership, err error) {
 
 func (o *agentOptions) openMembership(ctx context.Context, c *command.Invocation, log *slog.Logger) (m membership, err error) {
 	seeds := slices.Concat(o.join, o.retryJoin)
-	node := cluster.Config{DataDir: o.dataDir, RetryJoin: seeds, SeedCommand: seedCommands(seeds), Logger: log}
+	node := cluster.Config{Bind: o.bind, DataDir: o.dataDir, RetryJoin: seeds, SeedCommand: seedCommands(seeds), Logger: log}
 	if node.Name, err = o.newName(); err != nil {
 		return m, err
 	}

@@ -14,8 +14,9 @@ import (
 
 // Socket options that package syscall lacks.
 const (
-	tcpUserTimeout  = 18
-	tcpNotSentLowat = 25
+	ipBindAddressNoPort = 24
+	tcpUserTimeout      = 18
+	tcpNotSentLowat     = 25
 )
 
 // unsentLimit limits the unsent bytes in the kernel, which cannot be requeued if the connection breaks. Setting the
@@ -25,7 +26,7 @@ const unsentLimit = 512 << 10
 
 // socketOptions returns a Control function that sets the options on a best-effort basis. Accepted sockets inherit the
 // listener's options.
-func socketOptions(userTimeout time.Duration) func(network, address string, c syscall.RawConn) error {
+func socketOptions(userTimeout time.Duration) controlFunc {
 	return func(_, _ string, c syscall.RawConn) error {
 		_ = c.Control(func(fd uintptr) {
 			_ = syscall.SetsockoptInt(int(fd), syscall.IPPROTO_TCP, tcpNotSentLowat, unsentLimit)
@@ -34,6 +35,18 @@ func socketOptions(userTimeout time.Duration) func(network, address string, c sy
 			}
 		})
 		return nil
+	}
+}
+
+// deferPortChoice extends control, which may be nil, so that a bound socket gets its port when it connects. Otherwise
+// each connection would reserve one of the few thousand local ports for itself, even after it has closed.
+func deferPortChoice(control controlFunc) controlFunc {
+	return func(network, address string, c syscall.RawConn) error {
+		_ = c.Control(func(fd uintptr) { _ = syscall.SetsockoptInt(int(fd), syscall.IPPROTO_IP, ipBindAddressNoPort, 1) })
+		if control == nil {
+			return nil
+		}
+		return control(network, address, c)
 	}
 }
 

@@ -4,7 +4,6 @@ package tcp
 
 import (
 	"net"
-	"syscall"
 	"time"
 
 	"github.com/parley-mesh/parley/internal/net/underlay"
@@ -12,7 +11,9 @@ import (
 
 // This platform keeps the default socket options and has no TCP_INFO, so these functions report that nothing is
 // known.
-func socketOptions(time.Duration) func(network, address string, c syscall.RawConn) error { return nil }
+func socketOptions(time.Duration) controlFunc { return nil }
+
+func deferPortChoice(control controlFunc) controlFunc { return control }
 
 func kernelProgress(net.Conn) (underlay.Progress, bool) { return underlay.Progress{}, false }
 

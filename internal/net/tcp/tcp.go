@@ -7,8 +7,10 @@ import (
 	"errors"
 	"net"
 	"sync/atomic"
+	"syscall"
 	"time"
 
+	"github.com/parley-mesh/parley/internal/net/localuser"
 	"github.com/parley-mesh/parley/internal/net/underlay"
 )
 
@@ -102,9 +104,14 @@ func socketOf(conn net.Conn) *net.TCPConn {
 // ConnectTimeout bounds every dial; the kernel's own limit is over two minutes.
 const ConnectTimeout = 10 * time.Second
 
+// controlFunc sets the options of a new socket.
+type controlFunc = func(network, address string, c syscall.RawConn) error
+
 type Options struct {
 	Network     underlay.Network // nil means the operating system's network
-	Family      string           // "4" or "6" for one IP version only
+	Binding     underlay.Binding
+	Rejected    func(peer net.Addr, err error) // called when the listener of a private Binding rejects a caller
+	Family      string                         // "4" or "6" for one IP version only
 	KeepAlive   net.KeepAliveConfig
 	UserTimeout time.Duration // TCP_USER_TIMEOUT for accepted connections; 0 means none
 
@@ -128,7 +135,11 @@ func (o Options) listenDirectly(hostport string) (net.Listener, error) {
 	// KeepAlive must be -1, or package net enables keep-alive even if KeepAliveConfig disables it.
 	lc := net.ListenConfig{KeepAlive: -1, KeepAliveConfig: o.KeepAlive, Control: socketOptions(o.UserTimeout)}
 	lc.SetMultipathTCP(false) // otherwise accepted sockets do not inherit the options
-	return lc.Listen(context.Background(), "tcp"+o.Family, hostport)
+	ln, err := lc.Listen(context.Background(), "tcp"+o.Family, hostport)
+	if err != nil || !o.Binding.Private {
+		return ln, err
+	}
+	return localuser.Guard(ln, o.Rejected), nil
 }
 
 // sharedListener sets the socket options on each accepted connection, because it may have arrived through another
@@ -162,7 +173,7 @@ func (o Options) Dial(ctx context.Context, hostport string) (net.Conn, error) {
 		return o.Network.DialContext(ctx, hostport)
 	}
 	nd := net.Dialer{KeepAlive: -1, KeepAliveConfig: o.KeepAlive, Control: socketOptions(0)}
-	return nd.DialContext(ctx, "tcp"+o.Family, hostport)
+	return Dial(ctx, nd, o.Binding, "tcp"+o.Family, hostport)
 }
 
 // apply sets the socket options on a connection that a Router has made. An option that fails keeps its previous

@@ -84,7 +84,7 @@ func (d *restartDriver) command(n *restarts.Node) (args []string) {
 	case setup.HasFiles():
 		args = []string{"agent", "--identity", d.path(n.Name)}
 	default:
-		args = []string{"agent", "--name", n.Name, "--insecure"}
+		args = []string{"agent", "--name", n.Name, "--insecure", "--cluster", "test"}
 	}
 	for _, seed := range n.Seeds {
 		if setup.JoinsOnce() {

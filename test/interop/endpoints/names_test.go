@@ -218,7 +218,7 @@ func TestMangosPlainEndpoints(t *testing.T) {
 func TestMangosNamesOnAllInterfaces(t *testing.T) {
 	t.Parallel()
 	nodes := harness.Start(t, 1, harness.Options{Cluster: func(c *cluster.Config) {
-		c.Bind, c.Advertise = "0.0.0.0:0", "127.0.0.1"
+		c.Bind, c.Advertise, c.Insecure = "0.0.0.0:0", "127.0.0.1", true
 	}})
 	here := registerScheme(t, nodes[0])
 	r, q := stockSocket(t, rep.NewSocket), stockSocket(t, req.NewSocket)

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"iter"
 	"maps"
+	"net/netip"
 	"strconv"
 	"sync"
 	"time"
@@ -15,6 +16,9 @@ import (
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/control/agentconn"
 	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/net/localuser"
+	"github.com/parley-mesh/parley/internal/net/underlay"
+	"github.com/parley-mesh/parley/internal/wiring"
 )
 
 const (
@@ -32,6 +36,7 @@ type Directory struct {
 	client   *Client
 	name     string
 	bindHost string
+	private  bool               // the agent admits only its own user
 	identity *identity.Identity // the agent's identity, or nil
 	session  string
 	report   func(string)
@@ -68,6 +73,7 @@ func OpenDirectory(ctx context.Context, c *Client, report func(string)) (*Direct
 		return nil, api.NewFault(api.CodeForbidden, "", text, nil)
 	}
 	d := &Directory{client: c, name: info.Name, bindHost: info.BindHost, session: rand.Text(), report: report, rejoin: rejoinGrace, offers: make(map[string]*offering)}
+	d.private = info.Identity == nil && !info.Insecure && localuser.Supported
 	d.overdue = make(map[string][]string)
 	if info.Identity != nil {
 		if err := d.loadIdentity(ctx, info.Identity.Dir); err != nil {
@@ -97,6 +103,14 @@ func (d *Directory) Name() string { return d.name }
 
 // BindHost is the IP address, or wildcard, that services of the agent's node listen on.
 func (d *Directory) BindHost() string { return d.bindHost }
+
+var _ wiring.Bound = (*Directory)(nil)
+
+// Binding gives this process's SP names the source address and the protection of the agent's own sockets.
+func (d *Directory) Binding() underlay.Binding {
+	addr, _ := netip.ParseAddr(d.bindHost)
+	return underlay.Binding{Addr: addr, Private: d.private}
+}
 
 // Advertise offers service until Withdraw or Close is called or this process exits. endpoint is a URL, or ":PORT" on
 // the agent's host. The offer replaces any earlier offer of service by this Directory.

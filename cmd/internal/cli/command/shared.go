@@ -7,6 +7,7 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/control/socket"
+	"github.com/parley-mesh/parley/internal/wiring"
 )
 
 const (
@@ -52,7 +53,7 @@ func (f *Flags) Seeds(field *[]string, name, usage string) Flag[[]string] {
 func (f *Flags) Cluster(field *string, usage string) Flag[string] {
 	cluster := f.String(field, "cluster", usage).Global()
 	cluster.d.normalize = func(value string) ([]string, error) {
-		if value != "" && codec.ValidName(value) != nil {
+		if value != "" && value != wiring.NoClusterName && codec.ValidName(value) != nil {
 			return nil, cluster.d.invalid(value, nameRule)
 		}
 		return []string{value}, nil
@@ -106,7 +107,7 @@ type GossipOptions struct {
 
 const (
 	identityUsage = "`DIRECTORY` with the node's identity, whose certificate proves its name and cluster"
-	clusterUsage  = "`NAME` of the cluster, the same on all nodes; nodes of other clusters are ignored (default: the cluster of --identity, or none)"
+	clusterUsage  = "`NAME` of the cluster, the same on all nodes; nodes of other clusters are ignored. With --insecure, an agent that other machines can reach needs one, or - for none (default: the cluster of --identity, or none)"
 	keyFileUsage  = "`FILE` with the base64 gossip key from \"parley keygen\", for a cluster without identities"
 	profileUsage  = "`NAME` of the gossip timing profile, the same on all nodes: lan, wan or local"
 )
@@ -141,6 +142,6 @@ func (f *Flags) join(field *[]string) Flag[[]string] {
 }
 
 func (f *Flags) insecure(field *bool) Flag[bool] {
-	return f.Bool(field, "insecure", "join other machines without an --identity; peers are not authenticated, and messages are not encrypted").Dangerous().
+	return f.Bool(field, "insecure", "join other machines or users without an --identity; peers are not authenticated, and messages are not encrypted").Dangerous().
 		Heading(JoinHeading)
 }

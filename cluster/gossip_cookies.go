@@ -1,0 +1,74 @@
+package cluster
+
+import (
+	"iter"
+	"maps"
+	"net/netip"
+
+	"github.com/parley-mesh/parley/cluster/internal/mlnet"
+	"github.com/parley-mesh/parley/cluster/internal/roster"
+	"github.com/parley-mesh/parley/codec"
+)
+
+// cookieSize is the length of a cookie, whose characters have five random bits each.
+const cookieSize = 16
+
+// cookies implements mlnet.Cookies, which explains their purpose. A packet starts with the receiver's cookie or, if the
+// sender does not know the receiver, with the sender's.
+type cookies struct{ n *Node }
+
+func (n *Node) cookies() mlnet.Cookies {
+	if !n.settings.isUnauthenticated() {
+		return nil
+	}
+	return cookies{n}
+}
+
+func (c cookies) For(key string) string {
+	if r := c.n.record(key); r != nil {
+		return r.Cookie
+	}
+	return c.n.settings.cookie
+}
+
+// From also accepts the empty cookie of a member that is not private. Anyone could forge that member's packets, but
+// anyone could also join through it.
+func (c cookies) From(addr netip.AddrPort) iter.Seq[string] {
+	return func(yield func(string) bool) {
+		own := c.n.settings.cookie
+		if own != "" && !yield(own) {
+			return
+		}
+		if sender := c.senderAt(addr); sender != nil && !yield(sender.Cookie) {
+			return
+		}
+		yield(own)
+	}
+}
+
+// senderAt returns the newest live instance at a loopback address, or nil.
+func (c cookies) senderAt(addr netip.AddrPort) (sender *roster.Record) {
+	if !addr.Addr().IsLoopback() {
+		return nil
+	}
+	c.n.mu.RLock()
+	defer c.n.mu.RUnlock()
+	for r := range c.n.table.All() {
+		if r.Addr == addr && r.Alive() && (sender == nil || r.Supersedes(sender)) {
+			sender = r
+		}
+	}
+	return sender
+}
+
+// withCookie returns a copy of the user's tags for the node's metadata.
+func (s *settings) withCookie(tags map[string]string) (map[string]string, error) {
+	if _, isTaken := tags[roster.CookieTag]; isTaken {
+		return nil, &codec.NameError{What: "tag key", Value: roster.CookieTag, Reason: "is reserved", Allowed: "any other key"}
+	}
+	all := maps.Collect(maps.All(tags))
+	if s.cookie != "" {
+		all[roster.CookieTag] = s.cookie
+	}
+	return all, nil
+}
