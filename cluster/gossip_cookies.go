@@ -24,8 +24,12 @@ func (n *Node) cookies() mlnet.Cookies {
 	return cookies{n}
 }
 
-func (c cookies) For(key string) string {
-	if r := c.n.record(key); r != nil {
+func (c cookies) For(key string, addr netip.AddrPort) string {
+	r := c.n.record(key)
+	if r == nil {
+		r = c.newestAt(addr)
+	}
+	if r != nil {
 		return r.Cookie
 	}
 	return c.n.settings.cookie
@@ -39,26 +43,26 @@ func (c cookies) From(addr netip.AddrPort) iter.Seq[string] {
 		if own != "" && !yield(own) {
 			return
 		}
-		if sender := c.senderAt(addr); sender != nil && !yield(sender.Cookie) {
+		if sender := c.newestAt(addr); sender.Alive() && !yield(sender.Cookie) {
 			return
 		}
 		yield(own)
 	}
 }
 
-// senderAt returns the newest live instance at a loopback address, or nil.
-func (c cookies) senderAt(addr netip.AddrPort) (sender *roster.Record) {
+// newestAt returns the newest instance at a loopback address, or nil.
+func (c cookies) newestAt(addr netip.AddrPort) (newest *roster.Record) {
 	if !addr.Addr().IsLoopback() {
 		return nil
 	}
 	c.n.mu.RLock()
 	defer c.n.mu.RUnlock()
 	for r := range c.n.table.All() {
-		if r.Addr == addr && r.Alive() && (sender == nil || r.Supersedes(sender)) {
-			sender = r
+		if r.Addr == addr && (newest == nil || r.Supersedes(newest)) {
+			newest = r
 		}
 	}
-	return sender
+	return newest
 }
 
 // withCookie returns a copy of the user's tags for the node's metadata.

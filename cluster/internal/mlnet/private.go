@@ -15,8 +15,8 @@ import (
 
 // Cookies looks up the cookies of a node and its peers. The cookie of a node that is not private is empty.
 type Cookies interface {
-	// For returns the cookie that starts a packet to the instance with the given key.
-	For(key string) string
+	// For returns the cookie that starts a packet to addr. key identifies the receiver, and may be empty.
+	For(key string, addr netip.AddrPort) string
 
 	// From yields the cookies that may start a packet from addr.
 	From(addr netip.AddrPort) iter.Seq[string]
@@ -33,7 +33,7 @@ func (t *Transport) writePacket(packet []byte, key string, to netip.AddrPort) er
 	}
 	packet = t.Keys().Encrypt(packet)
 	if t.Cookies != nil && to.Addr().IsLoopback() {
-		packet = append([]byte(t.Cookies.For(key)), packet...)
+		packet = append([]byte(t.Cookies.For(key, to)), packet...)
 	}
 	_, err := t.udp.WriteToUDPAddrPort(packet, to)
 	return err

@@ -18,7 +18,7 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-const insecureText = "any host that can reach this node can read its messages and claim any name"
+const insecureText = "anyone who can reach this node can read its messages and claim any name"
 
 func (o *agentOptions) logsJSON() bool { return o.logFormat == "json" }
 

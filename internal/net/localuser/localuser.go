@@ -17,7 +17,7 @@ type OtherError struct {
 }
 
 func (e *OtherError) Error() string {
-	return fmt.Sprintf("%v belongs to another user (uid %d); nodes of different users need identities, or --insecure (Config.Insecure) on each", e.Addr, e.UID)
+	return fmt.Sprintf("%v belongs to another user (uid %d), and nodes of different users connect only with identities, or with --insecure (Config.Insecure) on each", e.Addr, e.UID)
 }
 
 // ErrClosed means that a socket has no owner, because no process has it open.
