@@ -12,6 +12,10 @@ import (
 // traceParent matches the format in W3C Trace Context, section 3.2. Later versions may add fields.
 var traceParent = regexp.MustCompile(`^([0-9a-f]{2})-([0-9a-f]{32})-([0-9a-f]{16})-[0-9a-f]{2}(-.*)?$`)
 
+// listSeparator matches a comma of tracestate with the optional white space around it (section 3.3.1), which must be
+// removed because a message header cannot contain a tab.
+var listSeparator = regexp.MustCompile(`[ \t]*,[ \t]*`)
+
 func isTraceParent(value string) bool {
 	field := traceParent.FindStringSubmatch(value)
 	if field == nil {
@@ -29,7 +33,7 @@ func withTraceContext(h codec.Headers, r *http.Request) codec.Headers {
 		return h
 	}
 	for _, name := range []string{"traceparent", "tracestate"} {
-		value := strings.Join(r.Header.Values(name), ",")
+		value := listSeparator.ReplaceAllString(strings.Join(r.Header.Values(name), ","), ",")
 		if value == "" {
 			break
 		}

@@ -38,6 +38,14 @@ func TestTraceContext(t *testing.T) {
 	}
 }
 
+func TestTraceStateWithWhiteSpace(t *testing.T) {
+	r := &http.Request{Header: http.Header{"Traceparent": {parent}, "Tracestate": {"a=1,\tb=2 \t, c=x y"}}}
+	got := strings.Join(api.HeaderLines(withTraceContext(codec.Headers{}, r)), " ")
+	if want := "traceparent=" + parent + " tracestate=a=1,b=2,c=x y"; got != want {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}
+
 func TestMessageHeaders(t *testing.T) {
 	for _, row := range []struct{ query, parent, want string }{
 		{"header=A%3D1%3D2&header=b:+x", "", "a=1=2 b=x"},
