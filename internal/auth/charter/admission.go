@@ -174,6 +174,15 @@ func (s *State) Recognize(p *NodeCert) (Role, error) {
 	return Applicant, nil
 }
 
+// isFirstUse reports whether admitting p would consume a single-use invitation.
+func (s *State) isFirstUse(p *NodeCert) bool {
+	if IsPattern(s.charter.Grants[p.Grant].Name) {
+		return false
+	}
+	role, _ := s.Recognize(p)
+	return role == Applicant
+}
+
 // Issue signs a node certificate for the peer that presented an application or an earlier certificate, or reuses one
 // that it signed recently. The caller must add the result to the register before it issues the next one.
 func (s *State) Issue(presented *NodeCert, issuer crypto.Signer, now time.Time) (*NodeCert, error) {

@@ -4,6 +4,7 @@ import (
 	"crypto"
 	"crypto/x509"
 	"errors"
+	"fmt"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -15,8 +16,9 @@ import (
 // Store holds the [State] of one identity and that node's own certificate. A trust.Manager merges what it learns from
 // peers into the Store, which then updates the identity through [Owner]. A Store is safe for concurrent use.
 //
-// When a method returns, its change is in effect. Saving is best effort: a failed write is reported only by
-// [Store.Problems], and other nodes' renewals wait for the next write (store_files.go).
+// When a method returns, its change is in effect. Except for the use of an invitation (see [Store.Issue]), saving is
+// best effort: a failed write is reported only by [Store.Problems], and other nodes' renewals wait for the next write
+// (store_files.go).
 type Store struct {
 	Owner
 	renewals
@@ -119,14 +121,43 @@ func (h *Store) mergeLocked(b Bundle, from provenance) (Bundle, error) {
 }
 
 // Issue calls [State.Issue] with the node's key. It registers the certificate atomically, so that no other machine
-// can use the same invitation in between.
+// can use the same invitation in between. If the use of a single-use invitation cannot be saved, Issue fails and the
+// invitation remains unused.
 func (h *Store) Issue(presented *NodeCert) (p *NodeCert, added Bundle, err error) {
 	h.change(func() {
-		if p, err = h.State().Issue(presented, h.self.Key, time.Now()); err == nil {
-			added, err = h.mergeLocked(Bundle{NodeCerts: [][]byte{p.Bytes()}}, fromUntrusted)
+		h.readFilesLocked() // another process may have written newer state
+		s := h.State()
+		if p, err = s.Issue(presented, h.self.Key, time.Now()); err != nil {
+			return
+		}
+		entry := Bundle{NodeCerts: [][]byte{p.Bytes()}}
+		if s.isFirstUse(presented) {
+			added, err = h.saveAndMergeLocked(entry)
+		} else {
+			added, err = h.mergeLocked(entry, fromUntrusted)
 		}
 	})
-	return p, added, err
+	if err != nil {
+		return nil, Bundle{}, err
+	}
+	return p, added, nil
+}
+
+// saveAndMergeLocked merges a register entry only after it is on disk, because peers can obtain the entry, and its node
+// counts as a member, as soon as it is in the state.
+func (h *Store) saveAndMergeLocked(entry Bundle) (Bundle, error) {
+	next, added, err := h.State().merge(entry, fromUntrusted)
+	if err != nil {
+		return Bundle{}, err
+	}
+	h.files.recent.add(added.NodeCerts)
+	h.writeLocked(next)
+	if err := h.files.unstored; err != nil {
+		h.files.stored, h.files.recent = checkpoint{}, recentCerts{} // the next write is complete, and omits the entry
+		return Bundle{}, fmt.Errorf("it cannot save the use of the invitation, which remains valid (%w); free disk space there or give it a writable data directory, and try again", err)
+	}
+	h.state.Store(next)
+	return added, nil
 }
 
 // Use makes p, which this node requested, the node's certificate. The Store never takes its certificate from the

@@ -84,8 +84,7 @@ func (s *storeFiles) init(dir string) {
 	s.unusable = make(map[string]error)
 }
 
-func (h *Store) checkpointLocked() checkpoint {
-	s := h.State()
+func (h *Store) checkpointLocked(s *State) checkpoint {
 	return checkpoint{s.restrictions, len(s.secrets), s.register.size, h.NodeCert()}
 }
 
@@ -121,7 +120,7 @@ func (h *Store) readFilesLocked() {
 		if h.files.hasChanged(path) {
 			h.files.stored = checkpoint{}
 			if complete := h.readLocked(path, fromOwnFile); complete {
-				h.noteStoredLocked(path)
+				h.noteStoredLocked(path, h.State())
 			}
 		}
 		if h.files.hasChanged(path + recentSuffix) {
@@ -133,8 +132,8 @@ func (h *Store) readFilesLocked() {
 	}
 }
 
-func (h *Store) noteStoredLocked(path string) {
-	h.files.stored, h.files.unstored = h.checkpointLocked(), nil
+func (h *Store) noteStoredLocked(path string, s *State) {
+	h.files.stored, h.files.unstored = h.checkpointLocked(s), nil
 	h.files.recent = recentCerts{base: path}
 }
 
@@ -198,19 +197,23 @@ func (h *Store) mergeFileLocked(text []byte, from provenance) (complete bool, er
 }
 
 func (h *Store) writeIfDueLocked() {
-	if h.files.imported || !h.State().Exists() || h.files.stored == h.checkpointLocked() && !h.files.recent.hasSettled() {
+	if h.files.imported || !h.State().Exists() || h.files.stored == h.checkpointLocked(h.State()) && !h.files.recent.hasSettled() {
 		return
 	}
 	h.readFilesLocked() // another process may have written newer state
-	if h.writeRecentLocked() {
+	h.writeLocked(h.State())
+}
+
+// writeLocked saves s, and records the result in h.files.unstored.
+func (h *Store) writeLocked(s *State) {
+	if h.writeRecentLocked(s) {
 		return
 	}
-	s := h.State()
 	text := Stored{Bundle: s.MissingFrom(nil), NodeCert: h.nodeCertBytes(), Seeds: h.seeds, Introduction: h.introduction, History: s.history.encode()}.Encode()
 	for _, path := range h.files.paths {
 		h.files.unstored = fsutil.WriteFileForOwner(path, 0o600, text)
 		if h.files.unstored == nil {
-			h.noteStoredLocked(path)
+			h.noteStoredLocked(path, s)
 			h.files.hasChanged(path)
 			delete(h.files.unusable, path)
 			h.files.removeRecent(path)

@@ -9,7 +9,7 @@ import (
 	"github.com/parley-mesh/parley/internal/storage/fsutil"
 )
 
-// An issuer tries to save each use of a named invitation before the node receives its certificate. With a large
+// An issuer saves each use of a named invitation before the node receives its certificate. With a large
 // charter, FileTrust can be several megabytes, so new register entries go to a small file alongside it, as a Bundle of
 // certificates. The next write of FileTrust includes them.
 const (
@@ -66,11 +66,11 @@ func (h *Store) readRecentLocked(path string) {
 	}
 }
 
-func (h *Store) writeRecentLocked() bool {
-	recent, current := &h.files.recent, h.checkpointLocked()
+func (h *Store) writeRecentLocked(s *State) bool {
+	recent, current := &h.files.recent, h.checkpointLocked(s)
 	reached := h.files.stored
 	reached.registered = current.registered
-	if reached != current || len(recent.certs) == 0 || recent.hasSettled() || !h.State().charter.isLarge() {
+	if reached != current || len(recent.certs) == 0 || recent.hasSettled() || !s.charter.isLarge() {
 		return false
 	}
 	path := recent.base + recentSuffix

@@ -277,3 +277,30 @@ func TestMissingOrDamagedFileIsReadAsEmpty(t *testing.T) {
 		t.Error("a directory: got nil, want an error")
 	}
 }
+
+func TestInvitationIsUsedOnlyOnceItsUseIsSaved(t *testing.T) {
+	w, own := newStoreCluster(t)
+	dir := filepath.Join(t.TempDir(), "identity")
+	check(os.Mkdir(dir, 0o700))
+	h := w.openStore(dir)
+	single, pattern := w.invite("db1", false), w.invite("web-*", false)
+	must(h.Merge(w.editor.State().MissingFrom(nil)))
+
+	check(os.Rename(dir, dir+".away"))
+	check(os.WriteFile(dir, nil, 0o600)) // makes every write fail, even for root
+	refused := apply(single, "db1")
+	if p, added, err := h.Issue(refused); err == nil || p != nil || len(added.NodeCerts) > 0 {
+		t.Fatalf("without a disk: got a certificate=%v, %v; want only an error", p != nil, err)
+	}
+	wantEqual(t, "role after the refusal", must(h.State().Recognize(refused)), Applicant)
+	enroll(h, own) // neither renewals nor patterns need the disk
+	enroll(h, apply(pattern, "web-1"))
+
+	check(os.Remove(dir))
+	check(os.Rename(dir+".away", dir))
+	enroll(h, apply(single, "db1"))
+	_, unstored := h.Problems()
+	wantEqual(t, "problem after the disk is back", unstored, nil)
+	_, _, err := w.openStore(dir).Issue(refused)
+	wantEqual(t, "another machine after a restart", err, ErrUsed)
+}
