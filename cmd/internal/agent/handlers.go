@@ -38,10 +38,10 @@ type handler struct {
 	tried  chan struct{} // closed after the first attempt to attach
 }
 
-// init sets up the handlers' environment, which points parley commands at this agent and omits the agent's secrets.
+// init sets up the handlers' environment, which points parley commands at this agent.
 func (s *handlerSet) init(a *Agent, log *slog.Logger, socket string) {
 	s.agent, s.log = a, log
-	s.env = []string{"PARLEY_SOCKET=" + socket, "PARLEY_AGENT=", "PARLEY_KEY=", EnvToken + "="}
+	s.env = []string{"PARLEY_SOCKET=" + socket, "PARLEY_AGENT="}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 }
 

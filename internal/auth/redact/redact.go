@@ -46,3 +46,15 @@ func (w writer) Write(record []byte) (int, error) {
 	}
 	return len(record), nil
 }
+
+// IsSecretSetting reports whether a setting, identified by its environment variable, holds a key, a token or a
+// password. Such a value is neither accepted on the command line nor passed to child processes.
+func IsSecretSetting(variable, value string) bool {
+	switch strings.ToUpper(variable) { // Windows ignores case
+	case "PARLEY_KEY", "PARLEY_HTTP_TOKEN":
+		return value != ""
+	case "PARLEY_PROXY":
+		return strings.Contains(value, "@")
+	}
+	return false
+}

@@ -16,10 +16,11 @@ import (
 	"os/exec"
 	"runtime"
 	"slices"
+	"strings"
 	"syscall"
 	"time"
 
-	"github.com/parley-mesh/parley/internal/auth/charter"
+	"github.com/parley-mesh/parley/internal/auth/redact"
 )
 
 // KillAfter is how long a command has to exit after SIGTERM.
@@ -27,7 +28,7 @@ const KillAfter = 5 * time.Second
 
 type Command struct {
 	Line string
-	Env  []string // added to this process's environment, from which invitations are removed
+	Env  []string // added to this process's environment, except for its secrets and its memory limit
 
 	// Body is the standard input, unless Stdin is set.
 	Body  []byte
@@ -91,7 +92,7 @@ func (c Command) run(ctx context.Context) error {
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 	cmd := shellCommand(c.Line)
-	cmd.Env = append(slices.DeleteFunc(os.Environ(), charter.HasInvitation), c.Env...)
+	cmd.Env = append(slices.DeleteFunc(os.Environ(), isWithheld), c.Env...)
 	stdin, releaseInput := c.input()
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = stdin, stdout.writeEnd, stderr.writeEnd
 	cmd.WaitDelay = time.Second // a background process may keep the input open
@@ -107,6 +108,13 @@ func (c Command) run(ctx context.Context) error {
 	err = awaitExit(ctx, p, c.EndChildren)
 	awaitOutputs(stdout, stderr)
 	return err
+}
+
+// isWithheld reports whether commands must not inherit an entry of the environment. GOMEMLIMIT is sized for this
+// process, and would make a larger Go program collect garbage constantly.
+func isWithheld(entry string) bool {
+	name, value, _ := strings.Cut(entry, "=")
+	return redact.HasInvitation(entry) || redact.IsSecretSetting(name, value) || strings.EqualFold(name, "GOMEMLIMIT")
 }
 
 // input returns the standard input, and a function to call once the command has started. The body is written to the

@@ -94,3 +94,25 @@ func TestScriptWithoutInterpreterNeverStarted(t *testing.T) {
 		}
 	}
 }
+
+func TestCommandInheritsNoSecretOrMemoryLimit(t *testing.T) {
+	for _, c := range []struct {
+		name, value string
+		inherited   bool
+	}{
+		{"PARLEY_KEY", "a2V5", false},
+		{"PARLEY_HTTP_TOKEN", "token", false},
+		{"PARLEY_PROXY", "bob:hunter2@proxy:3128", false},
+		{"PARLEY_JOIN", "parley1+secret", false},
+		{"GOMEMLIMIT", "64MiB", false},
+		{"PARLEY_PROXY", "proxy:3128", true},
+		{"PARLEY_KEY_FILE", "cluster.key", true},
+		{"DATABASE_URL", "postgres://app:secret@db", true},
+	} {
+		t.Setenv(c.name, c.value)
+		out, err := Output(t.Context(), `printf %s "$`+c.name+`"`, nil, 100)
+		if err != nil || (string(out) == c.value) != c.inherited {
+			t.Errorf("%s=%s: the command got %q, %v; want inherited=%v", c.name, c.value, out, err, c.inherited)
+		}
+	}
+}
