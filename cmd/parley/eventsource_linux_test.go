@@ -16,7 +16,7 @@ import (
 // eventSourcePage deliberately has no code for reconnecting.
 const eventSourcePage = `<pre id=news></pre><pre id=events></pre><script>
 async function follow(path, into) {
-  const response = await fetch("/v1/tickets", { method: "POST", headers: { Authorization: "Bearer %s" } });
+  const response = await fetch("/v1/tickets?scope=subscribe+news/*&scope=members+*", { method: "POST", headers: { Authorization: "Bearer %s" } });
   const source = new EventSource(path + "?ticket=" + (await response.json()).ticket);
   source.onopen = () => into.append("open;");
   source.addEventListener("message", (e) => into.append(JSON.parse(e.data).body + ";"));

@@ -261,7 +261,6 @@ func TestHTTPFlags(t *testing.T) {
 	h.fails(1, []string{"https://"}, "agent", "--bind", "127.0.0.1:0", "--http", "127.0.0.1:0", "--http-origin", "*")
 
 	one := h.agent("node1", "--http", "0.0.0.0:0", "--http-token-file", key, "--http-host", "gw.example.org")
-	one.awaitStderr("put a TLS proxy in front of it")
 	if strings.Contains(one.errOut.String(), "chmod") {
 		t.Errorf("the agent suggests chmod for a private token file: %s", one.errOut.String())
 	}

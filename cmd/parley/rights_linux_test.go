@@ -117,23 +117,41 @@ func TestReloadAppliesTokens(t *testing.T) {
 		}
 	}
 	write(old)
-	n := h.agent("web", "--http", "127.0.0.1:0", "--http-token-file", "tokens", "--http-clients", "1")
+	h.create("agent.toml", "")
+	n := h.agent("web", "--config", "agent.toml", "--http", "127.0.0.1:0", "--http-token-file", "tokens", "--http-clients", "1")
 	w := h.httpOf("web")
 	w.token = old
 	events := w.lines("/v1/events")
 	w.call(429, "--http-clients", "GET", "/v1/events", "")
 
-	write(next + " membrs *")
-	h.fails(1, []string{"old tokens remain", "line 1", "members"}, "reload")
+	write(old + "\n" + next + " membrs *")
+	h.fails(1, []string{"0 removed", "line 2", "members"}, "reload")
 	w.call(200, "web", "GET", "/v1/members", "")
 
-	if err := os.Remove(filepath.Join(h.dir, "tokens")); err != nil {
-		t.Fatal(err)
+	path := filepath.Join(h.dir, "tokens")
+	for name, remove := range map[string]func(){
+		"emptied":     func() { write("") },
+		"typo":        func() { write(next + " membrs *") },
+		"deleted":     func() { h.remove("tokens") },
+		"a directory": func() { h.remove("tokens"); _ = os.Mkdir(path, 0o700) },
+		"broken configuration": func() {
+			write(next)
+			h.create("agent.toml", "[[")
+		},
+	} {
+		remove()
+		if r := h.do("reload", "--config", "agent.toml"); r.code != 1 {
+			t.Errorf("%s: got %+v, want a failed reload", name, r)
+		}
+		w.call(401, "unauthorized", "GET", "/v1/members", "")
+		h.create("agent.toml", "")
+		if err := os.RemoveAll(path); err != nil {
+			t.Fatal(err)
+		}
+		write(old)
+		h.must("reload")
+		w.call(200, "web", "GET", "/v1/members", "")
 	}
-	if r := h.do("reload"); r.code != 0 || !strings.Contains(r.err, "old tokens remain") {
-		t.Errorf("reload without the file: got %+v, want success with the old tokens", r)
-	}
-	w.call(200, "web", "GET", "/v1/members", "")
 
 	write(next + " members *")
 	if r := h.do("reload"); r.code != 0 || !strings.Contains(r.err, "tokens: 1 added, 1 removed") {

@@ -344,7 +344,7 @@ test("a ticket that never arrives does not block close", { timeout }, async (t) 
   const machine = Machine.of(t);
   const agent = await machine.agent("a");
   const { url } = agent.info.http;
-  const first = await fetch(`${url}/v1/tickets`, { method: "POST", headers: { Authorization: `Bearer ${TOKEN}` } });
+  const first = await fetch(`${url}/v1/tickets?scope=members+*`, { method: "POST", headers: { Authorization: `Bearer ${TOKEN}` } });
   const tickets = [(await first.json()).ticket, new Promise(() => {})];
   const client = await machine.connect({ url, ticket: async () => tickets.shift() });
   await agent.kill();

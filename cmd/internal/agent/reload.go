@@ -89,24 +89,19 @@ func (a *Agent) reloadIdentity() error {
 	return nil
 }
 
-// ErrTokenFileGone is returned by Config.RereadTokens if the file is no longer readable. It does not fail the reload,
-// because a secret may be provided only at startup.
-var ErrTokenFileGone = errors.New("the token file is missing, or could be read only once")
-
-// reloadTokensLocked applies the gateway's token file. If any part of the file is invalid, nothing changes.
+// reloadTokensLocked applies the gateway's token file. A file that is invalid or unreadable still takes away every
+// right that it does not grant.
 func (a *Agent) reloadTokensLocked() (*api.TokenChange, error) {
 	if a.cfg.RereadTokens == nil {
 		return nil, nil
 	}
-	const oldStay = "the gateway's old tokens remain valid"
 	tokens, warnings, err := a.cfg.RereadTokens()
-	if errors.Is(err, ErrTokenFileGone) {
-		a.log.Warn(oldStay, "err", err)
-		return &api.TokenChange{Warning: fmt.Sprintf("%s: %v", oldStay, err)}, nil
-	}
 	if err != nil {
-		a.log.Error(oldStay, "err", err)
-		return nil, fmt.Errorf("%s: %w", oldStay, err)
+		change := a.gateway.RestrictTokens(tokens)
+		err = fmt.Errorf("the gateway accepts only those old tokens that are still on a valid line (%d removed, %d narrowed, %d unchanged): %w",
+			change.Removed, change.Narrowed, change.Unchanged, err)
+		a.log.Error("cannot reload the tokens", "err", err)
+		return &change, err
 	}
 	change := a.gateway.ReplaceTokens(tokens)
 	for _, w := range warnings {

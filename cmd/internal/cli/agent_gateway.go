@@ -2,7 +2,6 @@ package cli
 
 import (
 	"errors"
-	"fmt"
 	"io/fs"
 	"os"
 	"strings"
@@ -19,6 +18,7 @@ type httpOptions struct {
 	hosts, origins           []string
 	monitorHosts             []string
 	clients                  int
+	behindProxy              bool
 
 	tokenFileFrom, clientsFrom, hostsFrom, originsFrom, monitorHostsFrom command.Source
 }
@@ -29,6 +29,8 @@ func (o *httpOptions) Flags(f *command.Flags) {
 		Heading(heading)
 	f.String(&o.tokenFile, "http-token-file", "read the gateway's tokens from `FILE`, one per line, each optionally followed by a scope such as \"subscribe orders.*\" (default: "+agent.EnvToken+", or on loopback a generated token in NAME.token next to the control socket)").
 		Heading(heading).Source(&o.tokenFileFrom)
+	f.Bool(&o.behindProxy, "http-behind-proxy", "declare that only a TLS proxy can reach the gateway, which has no encryption; a secured agent requires this for an --http address other than loopback").
+		Dangerous().Heading(heading)
 	f.Int(&o.clients, "http-clients", "serve at most `N` concurrent WebSockets and event streams").
 		Default(server.DefaultClients).Heading(heading).Source(&o.clientsFrom)
 	f.List(&o.hosts, "http-host", "accept the host `NAME` in URLs, in addition to localhost and IP addresses; repeatable").
@@ -51,9 +53,13 @@ func (o *httpOptions) readHTTP(c *command.Invocation, cfg *agent.Config) error {
 			return usage("--http-clients is %d; it must be positive", o.clients)
 		}
 		cfg.HTTP = server.HTTPConfig{Addr: o.http, Clients: o.clients, Hosts: o.hosts, Origins: o.origins}
+		isSecured := cfg.Cluster.Security != nil || cfg.Invited
+		cfg.HTTP.AllowCleartext = o.behindProxy || !isSecured
 		if err := o.readTokens(c, cfg); err != nil {
 			return err
 		}
+	case o.behindProxy && c.Settings()["http-behind-proxy"].From == command.FromFlag:
+		return usage(noGateway, "http-behind-proxy")
 	case o.clientsFrom == command.FromFlag:
 		return usage(noGateway, "http-clients")
 	case o.tokenFileFrom == command.FromFlag:
@@ -87,8 +93,8 @@ func (o *httpOptions) readTokens(c *command.Invocation, cfg *agent.Config) (err 
 	var warnings []string
 	switch {
 	case file != "":
-		cfg.RereadTokens = func() (server.Tokens, []string, error) { return rereadTokenFile(c, file) }
-		cfg.HTTP.Tokens, warnings, err = readTokenFile(c, file)
+		cfg.HTTP.Tokens, warnings, err = readTokenFile(c, file, fsutil.Read)
+		cfg.RereadTokens = tokenRereader(c, file, cfg.HTTP.Tokens)
 	case inline != "":
 		cfg.HTTP.Tokens, warnings, err = parseTokens(agent.EnvToken, inline)
 	}
@@ -98,18 +104,22 @@ func (o *httpOptions) readTokens(c *command.Invocation, cfg *agent.Config) (err 
 	return err
 }
 
-func rereadTokenFile(c *command.Invocation, file string) (_ server.Tokens, warnings []string, _ error) {
+// tokenRereader returns an agent.Config.RereadTokens. It checks the type of the file only once, so that replacing a
+// regular file with anything else removes its tokens.
+func tokenRereader(c *command.Invocation, file string, atStart server.Tokens) func() (server.Tokens, []string, error) {
 	info, err := os.Stat(file)
 	// On some systems, reopening a descriptor does not rewind it.
 	isDescriptor := file == "/dev/stdin" || strings.HasPrefix(file, "/dev/fd/")
-	if isDescriptor || errors.Is(err, fs.ErrNotExist) || err == nil && !info.Mode().IsRegular() {
-		return nil, nil, fmt.Errorf("%w (%s)", agent.ErrTokenFileGone, file)
+	if isDescriptor || err == nil && !info.Mode().IsRegular() {
+		return func() (server.Tokens, []string, error) {
+			return atStart, []string{file + " can be read only once, so its tokens change only when the agent restarts"}, nil
+		}
 	}
-	return readTokenFile(c, file)
+	return func() (server.Tokens, []string, error) { return readTokenFile(c, file, fsutil.ReadRegular) }
 }
 
-func readTokenFile(c *command.Invocation, file string) (_ server.Tokens, warnings []string, _ error) {
-	b, err := fsutil.Read(file, maxTokenFile)
+func readTokenFile(c *command.Invocation, file string, read func(string, int) ([]byte, error)) (_ server.Tokens, warnings []string, _ error) {
+	b, err := read(file, maxTokenFile)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil, usage(`cannot read the HTTP token: %v; create one with "parley keygen --out %s"`, err, file)
 	}
@@ -125,7 +135,7 @@ func readTokenFile(c *command.Invocation, file string) (_ server.Tokens, warning
 func parseTokens(source, text string) (_ server.Tokens, warnings []string, _ error) {
 	tokens, warnings, err := server.ParseTokens(text)
 	if err != nil {
-		return nil, nil, usage("%s: %v", source, err)
+		return tokens, nil, usage("%s: %v", source, err)
 	}
 	for i, w := range warnings {
 		warnings[i] = source + ": " + w

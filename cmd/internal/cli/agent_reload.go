@@ -17,19 +17,22 @@ func reloadCommand() *command.Command {
 		Name: "reload", Category: "Cluster", ArgumentFlag: "agent",
 		Summary: "reload the local agent's configuration and report the result",
 		Description: `The agent reloads its identity, its --http-token-file, and the handlers, event handlers,
-ports, maps, log level and tags in its --config file. An invalid file changes nothing. The
-command waits until every new or changed [[handler]] is in service, however long its workers
-take to start.
+ports, maps, log level and tags in its --config file. An invalid configuration file is not
+applied. The command waits until every new or changed [[handler]] is in service, however long
+its workers take to start.
 
 A changed handler takes over the old one's subscription or groups. Workers are replaced one
 at a time: an old worker exits once a new one is ready and its current message is answered.
 If the new command cannot run, the old one keeps serving.
 
-A token that was removed or narrowed loses its streams, WebSockets and tickets.`,
+A token that was removed or narrowed loses its streams, WebSockets and tickets, even if the
+reload fails. A token file that is missing or empty removes all tokens.`,
 		Examples: `
 $ parley reload
 $ parley reload --agent node1 --workers`,
 		Options: command.New[reloadOptions],
+
+		IgnoresBadConfig: true, // the command often shares the agent's file, whose mistakes must not keep a removed token valid
 	}
 }
 
@@ -49,11 +52,11 @@ func (o *reloadOptions) Run(ctx context.Context, c *command.Invocation) error {
 	return command.Interruptible(ctx, func(ctx context.Context) error {
 		a, err := o.agent(ctx, c)
 		if err != nil {
-			return err
+			return cmp.Or(c.ConfigErr, err)
 		}
 		defer a.Close()
 		result, err := o.reload(ctx, c, a)
-		if err != nil {
+		if err := cmp.Or(err, c.ConfigErr); err != nil {
 			return err
 		}
 		if o.json {
@@ -94,10 +97,7 @@ func (o *reloadOptions) reload(ctx context.Context, c *command.Invocation, a *ad
 }
 
 func printTokenChange(c *command.Invocation, t api.TokenChange) {
-	wasRead := t != api.TokenChange{Warning: t.Warning}
-	if wasRead {
-		c.Notice("tokens: %d added, %d removed, %d narrowed, %d widened, %d unchanged", t.Added, t.Removed, t.Narrowed, t.Widened, t.Unchanged)
-	}
+	c.Notice("tokens: %d added, %d removed, %d narrowed, %d widened, %d unchanged", t.Added, t.Removed, t.Narrowed, t.Widened, t.Unchanged)
 	if t.Warning != "" {
 		c.Notice("warning: %s", t.Warning)
 	}

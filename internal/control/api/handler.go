@@ -87,7 +87,7 @@ type TokenChange struct {
 	Widened   int `json:"widened"`
 	Unchanged int `json:"unchanged"`
 
-	Warning string `json:"warning,omitempty"` // a token looks guessable, or the file was not read and the counts are 0
+	Warning string `json:"warning,omitempty"` // a token looks guessable, or the file cannot be reread
 }
 
 type EventHandler struct {

@@ -81,7 +81,7 @@ func TestJavaScriptInChromium(t *testing.T) {
 	defer site.Close()
 
 	m := harness.NewMachine(t)
-	m.Env = append(m.Env, "PARLEY_HTTP_TOKEN="+token)
+	m.Env = append(m.Env, "PARLEY_HTTP_TOKEN="+token+" send,request,publish,subscribe,listen,enter,read,write *")
 	peer := m.Agent("peer", "--map", "online:owned") // with a single agent, the second "ready" would wait for other nodes
 	startAgent := func() *harness.Agent {
 		return m.Agent("web", "--join", peer.Addr, "--http", gateway, "--http-origin", site.URL, "--map", "online:owned")

@@ -13,7 +13,10 @@ export interface ConnectOptions {
    * With an array, the client fails over to the first gateway that responds, even if that is a different node.
    */
   url?: string | string[];
-  /** The gateway's token, or a function that is called before each connection attempt to get it. */
+  /**
+   * The gateway's token, or a function that is called before each connection attempt to get it.
+   * In a browser, the token must have scopes.
+   */
   token?: string | (() => string | Promise<string>);
   /**
    * An alternative to `token`: returns a new ticket for the gateway at `url`, typically fetched from the page's own server.

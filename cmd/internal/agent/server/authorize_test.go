@@ -96,7 +96,6 @@ func TestScopesAgainstEveryRoute(t *testing.T) {
 		"GET /v1/events?":                       {"members *", asker},
 		"POST /v1/tickets?scope=subscribe+a.b":  {"subscribe a.*", "* a.*"},
 		"POST /v1/tickets?scope=subscribe+*":    nil,
-		"POST /v1/tickets?":                     scopes,
 		"GET /v1/ws?":                           scopes, // package session tests its frames
 		"GET /v1/openapi.json?":                 scopes,
 	}
@@ -142,6 +141,20 @@ func TestScopesAgainstEveryRoute(t *testing.T) {
 	r.setTokens(token + " send default")
 	if got := r.status("POST", "/v1/nodes/n/send", "Parley-Topic: other"); got != http.StatusForbidden {
 		t.Errorf("topic in the header: got status %d, want 403", got)
+	}
+}
+
+func TestTicketIsNeverUnscoped(t *testing.T) {
+	t.Parallel()
+	r := newRig(t, nil)
+	if got := r.do("POST", "/v1/tickets", ""); got.status != http.StatusBadRequest || !strings.Contains(got.body, "?scope=") {
+		t.Errorf("with an unscoped token: got %d %s, want 400 and an example", got.status, got.body)
+	}
+	r.setTokens(token + " subscribe a")
+	for topic, want := range map[string]int{"a": http.StatusOK, "b": http.StatusForbidden} {
+		if got := r.status("GET", "/v1/topics/"+topic+"?ticket="+r.ticketFor(""), "Authorization"); got != want {
+			t.Errorf("topic %s with the scopes of the token: got %d, want %d", topic, got, want)
+		}
 	}
 }
 

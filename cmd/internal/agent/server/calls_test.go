@@ -156,7 +156,7 @@ func TestPanicIsRecoveredAndHidden(t *testing.T) {
 	if got := r.do("GET", "/v1/members", ""); got.status != 500 || got.fault(t).Code != api.CodeInternal || strings.Contains(got.body, "secret") {
 		t.Errorf("got %d %s, want 500 without the panic value", got.status, got.body)
 	}
-	if got := r.do("POST", "/v1/tickets", ""); got.status != 201 || r.g.Stats().Panics != 1 {
+	if got := r.do("POST", "/v1/tickets?scope=members+*", ""); got.status != 201 || r.g.Stats().Panics != 1 {
 		t.Errorf("after the panic: got %d, %+v; want 201 and 1 panic", got.status, r.g.Stats())
 	}
 }

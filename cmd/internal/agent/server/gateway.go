@@ -28,6 +28,9 @@ type HTTPConfig struct {
 	Tokens Tokens
 	Socket *socket.Socket
 
+	// AllowCleartext permits an Addr that other machines can reach, although the gateway has no TLS.
+	AllowCleartext bool
+
 	Clients int // limit on concurrent websockets and event streams; 0 means DefaultClients
 
 	Hosts   []string // accepted host names, in addition to "localhost" and IP addresses
@@ -35,6 +38,9 @@ type HTTPConfig struct {
 }
 
 var ErrTokenNeeded = errors.New("is reachable from other machines, so it requires a token")
+
+var errCleartext = errors.New("other machines would send tokens and messages to it unencrypted; " +
+	"bind it to 127.0.0.1 behind a local TLS proxy, or pass --http-behind-proxy if only a TLS proxy can reach its address")
 
 // HTTPListener is the bound address of a gateway, with its access rules.
 type HTTPListener struct {
@@ -86,10 +92,10 @@ func family(host string) string {
 }
 
 func (l *HTTPListener) setTokens(cfg HTTPConfig) error {
+	if err := cfg.checkExposure(l.tcp.Addr().(*net.TCPAddr).IP); err != nil {
+		return err
+	}
 	if len(cfg.Tokens) == 0 {
-		if !l.Loopback() {
-			return fmt.Errorf("%s %w", cfg.Addr, ErrTokenNeeded)
-		}
 		token := rand.Text()
 		if err := cfg.Socket.KeepToken(token); err != nil {
 			return fmt.Errorf("cannot write the token: %w", err)
@@ -149,10 +155,6 @@ func serveGateway(l *HTTPListener, a Backend, log *slog.Logger, lim limits) *HTT
 	g.base = newBase(g, a, log, lim, maxHeader)
 	g.conns = newConnLimiter(l.tcp, lim.conns, &g.stats)
 	g.accept(g.conns)
-	if !l.Loopback() {
-		log.Warn("other machines can reach the HTTP gateway, and neither messages nor the token are encrypted; put a TLS proxy in front of it",
-			"addr", l.tcp.Addr().String())
-	}
 	return g
 }
 
@@ -253,12 +255,25 @@ func (cfg HTTPConfig) Check() error {
 	if err != nil {
 		return fmt.Errorf("%w; use HOST:PORT, such as 127.0.0.1:8080", err)
 	}
-	if len(cfg.Tokens) == 0 && !addr.IP.IsLoopback() {
-		return fmt.Errorf("%s %w", cfg.Addr, ErrTokenNeeded)
+	if err := cfg.checkExposure(addr.IP); err != nil {
+		return err
 	}
 	if _, err := cleanHosts(cfg.Hosts); err != nil {
 		return err
 	}
 	_, err = cleanOrigins(cfg.Origins)
 	return err
+}
+
+// checkExposure returns an error if the gateway may not listen on ip.
+func (cfg HTTPConfig) checkExposure(ip net.IP) error {
+	switch {
+	case ip.IsLoopback():
+		return nil
+	case len(cfg.Tokens) == 0:
+		return fmt.Errorf("%s %w", cfg.Addr, ErrTokenNeeded)
+	case !cfg.AllowCleartext:
+		return errCleartext
+	}
+	return nil
 }

@@ -71,7 +71,7 @@ func TestOrigin(t *testing.T) {
 		"https://app.example.org.evil.example": false, "http://localhost": false,
 		"https://app.example.org https://evil.example": false, "file://": false,
 	} {
-		got := r.do("POST", "/v1/tickets", "", "Origin: "+origin)
+		got := r.do("POST", "/v1/tickets?scope=members+*", "", "Origin: "+origin)
 		if ok && (got.status != 201 || got.header.Get("Access-Control-Allow-Origin") != origin || got.header.Get("Vary") != "Origin") {
 			t.Errorf("%s: got %d %v, want 201 with CORS headers", origin, got.status, got.header)
 		}
@@ -182,7 +182,7 @@ func TestTickets(t *testing.T) {
 	r := newRig(t, func(_ *HTTPConfig, l *limits) { l.tickets = 2 })
 	get := func() string {
 		t.Helper()
-		got := r.do("POST", "/v1/tickets", "")
+		got := r.do("POST", "/v1/tickets?scope=members+*", "")
 		if got.status != 201 {
 			t.Fatalf("got %d %s, want 201", got.status, got.body)
 		}
@@ -202,7 +202,7 @@ func TestTickets(t *testing.T) {
 		}
 	}
 	get()
-	if got := r.do("POST", "/v1/tickets", ""); got.status != 429 || got.header.Get("Retry-After") == "" {
+	if got := r.do("POST", "/v1/tickets?scope=members+*", ""); got.status != 429 || got.header.Get("Retry-After") == "" {
 		t.Errorf("ticket beyond the limit: got %d, want 429 with Retry-After", got.status)
 	}
 	tk := newTickets(1, time.Minute)
@@ -294,6 +294,7 @@ func TestListen(t *testing.T) {
 		"no port":           {HTTPConfig{Addr: "127.0.0.1"}, "HOST:PORT"},
 		"open, no token":    {HTTPConfig{Addr: "0.0.0.0:0", Socket: control}, "other machines"},
 		"all, no token":     {HTTPConfig{Addr: ":0", Socket: control}, "other machines"},
+		"cleartext":         {HTTPConfig{Addr: "0.0.0.0:0", Tokens: oneToken}, "--http-behind-proxy"},
 		"nowhere to write":  {HTTPConfig{Addr: "127.0.0.1:0", Socket: &socket.Socket{Path: filepath.Join(dir, "no", "file")}}, "token"},
 		"bad host":          {HTTPConfig{Addr: "127.0.0.1:0", Tokens: oneToken, Hosts: []string{"http://x"}}, "host name"},
 		"bad origin":        {HTTPConfig{Addr: "127.0.0.1:0", Tokens: oneToken, Origins: []string{"app.example.org"}}, "https://"},
@@ -313,7 +314,7 @@ func TestListen(t *testing.T) {
 		}
 	}
 	// With a token the gateway may listen on all interfaces.
-	l, err = ListenHTTP(HTTPConfig{Addr: "0.0.0.0:0", Tokens: oneToken})
+	l, err = ListenHTTP(HTTPConfig{Addr: "0.0.0.0:0", Tokens: oneToken, AllowCleartext: true})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -356,11 +357,11 @@ func TestOwnOrigin(t *testing.T) {
 		{"localhost:8080", "http://localhost:3000", "", 403},
 		{"rebound.example", "http://rebound.example", "same-origin", 403},
 	} {
-		if got := r.do("POST", "/v1/tickets", "", "Host: "+test.host, "Origin: "+test.origin, "Sec-Fetch-Site: "+test.site); got.status != test.status {
+		if got := r.do("POST", "/v1/tickets?scope=members+*", "", "Host: "+test.host, "Origin: "+test.origin, "Sec-Fetch-Site: "+test.site); got.status != test.status {
 			t.Errorf("%+v: got %d, want %d", test, got.status, test.status)
 		}
 	}
-	got := r.do("POST", "/v1/tickets", "", "Origin: http://"+r.addr, "Authorization", "Authorization: Bearer wrong")
+	got := r.do("POST", "/v1/tickets?scope=members+*", "", "Origin: http://"+r.addr, "Authorization", "Authorization: Bearer wrong")
 	if got.status != 401 || !strings.Contains(got.header.Get("WWW-Authenticate"), "invalid_token") {
 		t.Errorf("own origin, wrong token: got %d %v, want 401 with invalid_token", got.status, got.header)
 	}

@@ -65,6 +65,24 @@ func (k *keyring) replace(tokens Tokens) (change api.TokenChange) {
 	return change
 }
 
+// withoutGains returns tokens, reduced to the rights that k already grants. It omits a token that would both gain and
+// lose rights.
+func (k *keyring) withoutGains(tokens Tokens) Tokens {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	kept := make(Tokens)
+	for s, now := range tokens {
+		switch held, isKnown := k.tokens[s]; {
+		case !isKnown:
+		case now.CheckCovers(held.rights) == nil:
+			kept[s] = held.rights
+		case held.rights.CheckCovers(now) == nil:
+			kept[s] = now
+		}
+	}
+	return kept
+}
+
 func newHeldToken() (held heldToken) {
 	held.validity, held.invalidate = context.WithCancel(context.Background())
 	return held
@@ -73,3 +91,9 @@ func newHeldToken() (held heldToken) {
 // ReplaceTokens replaces the valid tokens, and closes the streams, websockets and tickets of each token that has lost
 // a right. Other calls in progress may finish.
 func (g *HTTPServer) ReplaceTokens(tokens Tokens) api.TokenChange { return g.keyring.replace(tokens) }
+
+// RestrictTokens is like ReplaceTokens, but adds no token and no right. It is for the valid lines of an invalid file,
+// which may grant too much: a misplaced line break separates a token from its scope.
+func (g *HTTPServer) RestrictTokens(tokens Tokens) api.TokenChange {
+	return g.keyring.replace(g.keyring.withoutGains(tokens))
+}

@@ -26,8 +26,8 @@ func TestReplacingTokensClosesStreamsThatLostRights(t *testing.T) {
 			r := newRig(t, nil)
 			r.setTokens(before, other)
 			bystander := r.dial("/v1/ws", "Authorization", "Authorization: Bearer "+other)
-			sockets := []wsClient{r.dial("/v1/ws"), r.dial("/v1/ws?ticket="+r.ticket(), "Authorization")}
-			used, unused := "/v1/topics/a?ticket="+r.ticket(), "/v1/topics/a?ticket="+r.ticket()
+			sockets := []wsClient{r.dial("/v1/ws"), r.dial("/v1/ws?ticket="+r.ticketFor(""), "Authorization")}
+			used, unused := "/v1/topics/a?ticket="+r.ticketFor(""), "/v1/topics/a?ticket="+r.ticketFor("")
 			feed := r.stream(used, "Authorization")
 			r.agent.records <- message(1, "one")
 			id := feed.expect("message", "one")
@@ -55,6 +55,50 @@ func TestReplacingTokensClosesStreamsThatLostRights(t *testing.T) {
 				t.Errorf("resumed stream: got %d, want %d", got, want)
 			}
 		})
+	}
+}
+
+func TestInvalidTokenFileOnlyRemovesRights(t *testing.T) {
+	const before, typo = token + " send a b", "\nthe-token-of-another sned a"
+	for name, row := range map[string]struct{ before, after, want string }{
+		"typo elsewhere":       {before, before + typo, "ab"},
+		"typo above":           {before, typo + "\n" + before, "ab"},
+		"typo in another line": {before, before + "\n" + token + " sned c", "ab"},
+		"typo in its line":     {before, token + " sned a b", ""},
+		"removed":              {before, typo, ""},
+		"empty":                {before, "", ""},
+		"narrowed":             {before, token + " send a" + typo, "a"},
+		"widened":              {before, token + " send *" + typo, "ab"},
+		"changed":              {before, token + " send c" + typo, ""},
+		"added":                {"the-token-of-another", before + typo, ""},
+		"scope on a new line":  {before, token + "\n send a b", "ab"},
+		"unscoped, then typo":  {token, token + "\n" + token + " sned a", ""},
+		"typo, then unscoped":  {token, token + " sned a\n" + token, ""},
+	} {
+		var g HTTPServer
+		g.HTTPListener = new(HTTPListener)
+		tokens, _, err := ParseTokens(row.before)
+		noError(t, err)
+		g.ReplaceTokens(tokens)
+		old, wasValid := g.keyring.find(token)
+
+		if tokens, _, err = ParseTokens(row.after); err == nil {
+			t.Fatalf("%s: the file is valid", name)
+		}
+		g.RestrictTokens(tokens)
+		now, isValid := g.keyring.find(token)
+		got := ""
+		for _, topic := range []string{"a", "b", "c"} {
+			if isValid && now.rights.Check("send", topic) == nil {
+				got += topic
+			}
+		}
+		if got != row.want || isValid != (got != "") {
+			t.Errorf("%s: valid=%v, may send on %q; want %q", name, isValid, got, row.want)
+		}
+		if wasValid && (old.validity.Err() == nil) != (row.want == "ab") {
+			t.Errorf("%s: the context of its streams and tickets has the error %v", name, old.validity.Err())
+		}
 	}
 }
 

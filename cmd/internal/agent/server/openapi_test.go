@@ -228,8 +228,9 @@ func TestOpenAPIResponses(t *testing.T) {
 	a.receipt.Failed, a.receipt.Unreached = nil, nil
 	w.call("GET /v1/members", 200, "", "")
 	w.call("GET /v1/openapi.json", 200, "", "")
-	w.call("POST /v1/tickets", 201, "", "")
-	w.call("POST /v1/tickets", 429, "", "")
+	w.call("POST /v1/tickets", 400, "", "")
+	w.call("POST /v1/tickets", 201, "?scope=members+*", "")
+	w.call("POST /v1/tickets", 429, "?scope=members+*", "")
 
 	w.jobs()
 	w.queries()

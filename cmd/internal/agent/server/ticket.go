@@ -176,6 +176,10 @@ func (c *apiCall) ticketRights() (none rights.Rights, err error) {
 		return none, usage("put scopes in the query, not the body, as in /v1/tickets?scope=subscribe+orders.*")
 	}
 	lines := c.params[paramScope]
+	if len(lines) == 0 && !c.rights.IsScoped() {
+		return none, usage("a ticket needs a scope, and this token has none to pass on; " +
+			"request one as in /v1/tickets?scope=subscribe+orders.*, or use a token that has scopes")
+	}
 	if len(lines) == 0 {
 		return c.rights, nil
 	}

@@ -8,8 +8,6 @@ import (
 	"time"
 )
 
-func (r *rig) ticket() string { return r.ticketFor("") }
-
 func (r *rig) ticketFor(query string, headers ...string) string {
 	r.t.Helper()
 	var got struct{ Ticket string }
@@ -23,7 +21,7 @@ func TestTicketResumesItsStream(t *testing.T) {
 	t.Parallel()
 	const noToken = "Authorization"
 	r := newRig(t, func(_ *HTTPConfig, l *limits) { l.resume = time.Hour })
-	path := "/v1/topics/home/hall?ticket=" + r.ticket()
+	path := "/v1/topics/home/hall?ticket=" + r.ticketFor("scope=subscribe+home/hall")
 	s := r.stream(path, noToken)
 	r.agent.records <- message(1, "one")
 	id := s.expect("message", `"one"`)
@@ -53,7 +51,7 @@ func TestTicketResumesItsStream(t *testing.T) {
 	}
 	next.close()
 
-	r.stream("/v1/topics/home/hall?ticket="+r.ticket()+"&last_event_id="+url.QueryEscape(id), noToken).expect("message", `"two"`)
+	r.stream("/v1/topics/home/hall?ticket="+r.ticketFor("scope=subscribe+home/hall")+"&last_event_id="+url.QueryEscape(id), noToken).expect("message", `"two"`)
 	refused("a resume key that was in a URL", path, id)
 }
 

@@ -28,30 +28,34 @@ type Tokens map[secret]rights.Rights
 //
 // The warnings list up to 16 lines whose token has all rights and does not look random. Warnings and errors never
 // contain a token.
-func ParseTokens(text string) (_ Tokens, warnings []string, _ error) {
+//
+// If lines are invalid, ParseTokens returns the first error together with the tokens of the other lines, which are
+// suitable only for [HTTPServer.RestrictTokens].
+func ParseTokens(text string) (_ Tokens, warnings []string, firstErr error) {
 	scopes := make(map[secret][]rights.Scope)
 	number := 0
 	for line := range strings.Lines(toLF.Replace(strings.TrimPrefix(text, "\uFEFF"))) {
 		number++
 		unscoped, err := addTokenLine(scopes, line)
-		if err != nil {
-			return nil, nil, fmt.Errorf("line %d: %w", number, err)
+		if err != nil && firstErr == nil {
+			firstErr = fmt.Errorf("line %d: %w", number, err)
 		}
 		if unscoped != "" && !looksRandom(unscoped) && len(warnings) < maxTokenWarnings {
 			warnings = append(warnings, fmt.Sprintf(guessableToken, number))
 		}
 	}
-	if len(scopes) == 0 {
+	if len(scopes) == 0 && firstErr == nil {
 		return nil, nil, errors.New("no token found; " + adviseKeygen)
 	}
 	tokens := make(Tokens)
 	for s, own := range scopes {
-		tokens[s] = rights.Program
-		if own != nil {
+		if own == nil {
+			tokens[s] = rights.Program
+		} else if len(own) > 0 {
 			tokens[s] = rights.Scoped(own...)
 		}
 	}
-	return tokens, warnings, nil
+	return tokens, warnings, firstErr
 }
 
 var toLF = strings.NewReplacer("\r\n", "\n", "\r", "\n")
@@ -78,7 +82,11 @@ func addTokenLine(scopes map[secret][]rights.Scope, line string) (unscoped strin
 		return "", fmt.Errorf("%w; each line must begin with a token, so %s", err, adviseKeygen)
 	}
 	s, isAlone := newSecret(token), len(words) == 1
-	if earlier, isKnown := scopes[s]; isKnown && (isAlone || earlier == nil) {
+	earlier, isKnown := scopes[s]
+	if !isAlone && earlier == nil {
+		scopes[s] = []rights.Scope{} // even an invalid scope shows that the token must not have full access
+	}
+	if isKnown && (isAlone || earlier == nil) {
 		return "", errors.New("the token appears on several lines, and a line without a scope would give it full access; remove that line")
 	}
 	if isAlone {

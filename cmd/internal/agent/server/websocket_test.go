@@ -303,7 +303,7 @@ func TestWebsocketHandshake(t *testing.T) {
 	r.dial("/v1/ws", "Origin: https://app.example.org")
 	r.dial("/v1/ws", "Origin: http://"+r.addr)
 	ticket := struct{ Ticket string }{}
-	if err := json.Unmarshal([]byte(r.do("POST", "/v1/tickets", "").body), &ticket); err != nil {
+	if err := json.Unmarshal([]byte(r.do("POST", "/v1/tickets?scope=members+*", "").body), &ticket); err != nil {
 		t.Fatal(err)
 	}
 	r.dial("/v1/ws?ticket="+ticket.Ticket, "Authorization")

@@ -10,6 +10,7 @@ type Invocation struct {
 	Word string
 
 	ConfigPath string
+	ConfigErr  error // why the file was not read; only with Command.IgnoresBadConfig
 
 	// Selected is the context in use. Its Name is empty if there is none.
 	Selected Context

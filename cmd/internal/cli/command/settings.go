@@ -63,8 +63,9 @@ func (c *Invocation) fill(flags []*flag) (ignored []string, err error) {
 	if err != nil {
 		return nil, Usage("%s: %v", all[configFlag].origin, err)
 	}
-	if err := c.readFile(flags, all); err != nil && !c.Command.IgnoresBadConfig {
-		return nil, err
+	c.ConfigErr = c.readFile(flags, all)
+	if c.ConfigErr != nil && !c.Command.IgnoresBadConfig {
+		return nil, c.ConfigErr
 	}
 	if err := c.applyContext(all); err != nil {
 		return nil, err
