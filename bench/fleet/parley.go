@@ -60,6 +60,7 @@ func (f *parleyFleet) startServers() {
 		f.startServer(s)
 	}
 	f.invitation = f.invite("dev-*")
+	rig.Check(os.WriteFile(f.cluster.Path("devices.invitation"), []byte(f.invitation), 0o600))
 	// These come first, since each later change of the charter keeps a large crowd busy.
 	f.adminInvitation, f.collectorInvitation = f.invite("admin"), f.invite("collector")
 	rig.Run(f.cluster.Command("map", "set", "--agent", first.name, mapName, "level", "1"))
@@ -78,7 +79,7 @@ func (f *parleyFleet) invite(names ...string) string {
 }
 
 func (f *parleyFleet) launch(device *node) {
-	f.startAgent(device, "agent", "--name", device.name, "--join", f.invitation)
+	f.startAgent(device, "agent", "--name", device.name, "--join", "file:devices.invitation")
 }
 
 func (f *parleyFleet) subscribe(n *node, pattern string, handle func(context.Context, client.Message) error, options ...client.ListenOption) {

@@ -210,7 +210,7 @@ func TestKeys(t *testing.T) {
 	h.fails(1, []string{"node5"}, "info", "--ready", "--agent", "node5")
 	rejected.signal(syscall.SIGTERM)
 	rejected.wantExit(0)
-	h.fails(1, []string{"not base64"}, "agent", "--key", "secret!")
+	h.fails(1, []string{"process list", "PARLEY_KEY"}, "agent", "--key", "secret!")
 }
 
 func TestPorts(t *testing.T) {

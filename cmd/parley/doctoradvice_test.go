@@ -101,7 +101,7 @@ func TestAdviceForIssuers(t *testing.T) {
 	h := newHost(t)
 	one, _ := h.initCluster("node1")
 	h.invited("laptop", h.invitation("laptop"), "--leaf")
-	h.invited("worker-1", h.invitation("worker-*"), "--name", "worker-1")
+	h.invited("worker-1", h.invitationFile("worker-*"), "--name", "worker-1")
 	if all := h.diagnosis("node1"); strings.Contains(fmt.Sprint(all), "only issuer") {
 		t.Errorf("with one server: got %+v, want no note about the only issuer", all)
 	}
@@ -149,7 +149,7 @@ func TestAdviceForAClonedDisk(t *testing.T) {
 func TestAdviceForTwoMachinesWithOneHostName(t *testing.T) {
 	h := newHost(t)
 	h.initCluster("node1")
-	invitation := h.invitation("worker-*")
+	invitation := h.invitationFile("worker-*")
 	first := h.invited("first", invitation, "--name", "worker-1")
 	second := h.invited("second", invitation, "--name", "worker-1", "--socket", filepath.Join(h.dir, "second.sock"))
 	first.wantExit(10)
@@ -162,7 +162,7 @@ func TestAdviceForTwoMachinesWithOneHostName(t *testing.T) {
 
 	second.stop()
 	h.remove("second")
-	h.runs("second", append(argsOf(f.Command, "NEW-NAME", "worker-2", "INVITATION", invitation), "--data-dir", "second")...)
+	h.runs("second", append(argsOf(f.Command, "NEW-NAME", "worker-2", "file:PATH", invitation), "--data-dir", "second")...)
 	h.invited("first", invitation)
 	h.awaitResolved("node1", f)
 	h.must("send", "--agent", "worker-2", "--wait", "worker-1", "hello")
@@ -259,7 +259,7 @@ func TestAdviceForGoneNodesOfAPattern(t *testing.T) {
 	h := newHost(t)
 	h.env = append(h.env, "PARLEY_PROFILE=local")
 	h.initCluster("node1")
-	invitation := h.invitation("worker-*")
+	invitation := h.invitationFile("worker-*")
 	gone := []*node{
 		h.invited("worker-1", invitation, "--name", "worker-1", "--leaf"),
 		h.invited("worker-2", invitation, "--name", "worker-2", "--leaf"),

@@ -62,7 +62,7 @@ func TestAdviceForARejectedInvitation(t *testing.T) {
 	h.must("ca", "revoke", "db3")
 	h.enrolled("db3", h.followQuotedAdvice(h.notEnrolled("revoked", "db3", revoked)))
 
-	pattern := h.invitation("web-*")
+	pattern := h.invitationFile("web-*")
 	h.must("ca", "revoke", "node:web-1")
 	h.notEnrolled("the name web-1 is revoked", "web", pattern, "--name", "web-1")
 	h.enrolled("web", pattern, "--name", "web-2")
@@ -71,7 +71,7 @@ func TestAdviceForARejectedInvitation(t *testing.T) {
 
 	h.must("ca", "issuer", "--dismiss", "db2") // db2 is not running, so it could not confirm a withdrawal
 	h.must("ca", "withdraw", "web-*")
-	h.enrolled("late", h.followQuotedAdvice(h.notEnrolled("withdrawn", "late", pattern)))
+	h.enrolled("late", h.saveInvitation(h.followQuotedAdvice(h.notEnrolled("withdrawn", "late", pattern))))
 }
 
 func TestAdviceForAnUnpublishedInvitation(t *testing.T) {

@@ -12,7 +12,7 @@ import (
 func TestCommandsOfALeafCoverTheFleet(t *testing.T) {
 	h := newHost(t)
 	h.initCluster("hub")
-	invitation := h.invitation("dev-*")
+	invitation := h.invitationFile("dev-*")
 	leaf := func(name string) *node { return h.invited(name, invitation, "--name", name, "--leaf") }
 	leaf("dev-1")
 	leaf("dev-2")
@@ -51,7 +51,7 @@ func TestCommandsOfALeafCoverTheFleet(t *testing.T) {
 func TestContextReportsAnOfflineDevice(t *testing.T) {
 	h := newHost(t)
 	h.initCluster("hub")
-	device := h.invited("dev-1", h.invitation("dev-*"), "--name", "dev-1", "--leaf")
+	device := h.invited("dev-1", h.invitationFile("dev-*"), "--name", "dev-1", "--leaf")
 	h.subscriber("dev-1", "commands")
 	h.wantOutput(0, nil, "context", "add", "prod", "--join", h.invitation("laptop"))
 	device.kill()

@@ -30,7 +30,7 @@ func TestRevokedAgentReportsItAndIsNotReady(t *testing.T) {
 func TestDamagedInvitedIdentitySuggestsAFix(t *testing.T) {
 	h := newHost(t)
 	h.initCluster("host1")
-	invitation := h.invitation("worker-*")
+	invitation := h.invitationFile("worker-*")
 	for _, file := range []string{"node.crt", "node.key"} {
 		data := "without-" + file
 		h.must("agent", "--setup", "--data-dir", data, "--join", invitation)

@@ -3,6 +3,7 @@
 package main
 
 import (
+	"crypto/rand"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -39,6 +40,19 @@ func (h *host) initCluster(names ...string) (*node, []string) {
 func (h *host) invitation(args ...string) string {
 	h.t.Helper()
 	return strings.TrimSpace(h.must(append([]string{"ca", "invite"}, args...)...))
+}
+
+// invitationFile is like invitation, but returns file:PATH, which a reusable invitation needs.
+func (h *host) invitationFile(args ...string) string {
+	h.t.Helper()
+	return h.saveInvitation(h.invitation(args...))
+}
+
+func (h *host) saveInvitation(invitation string) string {
+	h.t.Helper()
+	name := rand.Text() + ".invitation"
+	h.create(name, invitation)
+	return "file:" + name
 }
 
 func (n *node) stop() {
@@ -125,7 +139,7 @@ func TestInvitationIsShownNowhere(t *testing.T) {
 		{"agent", "--identity", secret}, {"agent", "--join" + secret}, {"members", "--json", "--join", secret},
 		{"agent", "--join", secret[:41], secret[41:]}, {"agent", "--join", secret[:41], "-" + secret[41:]},
 		{"agent", "--join", secret[1:]}, {"agent", "--join", strings.TrimPrefix(secret, "parley1+")},
-		{"agent", "--config", "wrong.toml"}, {"agent", "--config", "bare.toml"},
+		{"agent", "--join", secret}, {"agent", "--config", "wrong.toml"}, {"agent", "--config", "bare.toml"},
 	} {
 		r := h.do(args...)
 		if r.code == 0 {
@@ -133,11 +147,12 @@ func TestInvitationIsShownNowhere(t *testing.T) {
 		}
 		conceals(r.out + r.err)
 	}
-	h.must("agent", "--check", "--leaf", "--save-power", "--data-dir", "checked", "--join", secret[:41]+"\r\n "+secret[41:])
+	single := h.invitation("laptop")
+	h.must("agent", "--check", "--leaf", "--save-power", "--data-dir", "checked", "--join", single[:41]+"\r\n "+single[41:])
 	if _, err := os.Stat(filepath.Join(h.dir, "checked")); err == nil {
 		t.Error("--check created an identity")
 	}
-	h.must("context", "add", "prod", "--join", secret)
+	h.must("context", "add", "prod", "--join", h.saveInvitation(secret))
 	conceals(h.must("context", "show", "prod"))
 
 	h.script("agent.toml", "[[handler]]\ntopic = 'env'\nexec = 'env'")

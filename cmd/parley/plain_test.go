@@ -215,9 +215,9 @@ func TestPlainOffAdvertisesNoEndpoints(t *testing.T) {
 	}
 	h.fails(7, []string{"does not offer", `"rep"`}, "addr", "node1", "rep")
 	// With a gossip key, plain endpoints are off unless --plain is on.
-	key := strings.TrimSpace(h.must("keygen"))
+	h.must("keygen", "--out", "key")
 	for name, args := range map[string][]string{"keyed": nil, "open": {"--plain", "on"}} {
-		h.agent(name, append(args, "--key", key)...)
+		h.agent(name, append(args, "--key-file", "key")...)
 		if got := h.do("addr", "--agent", name, name).out; (got == "") != (args == nil) {
 			t.Errorf("%s: got endpoints %q, want some only with --plain on", name, got)
 		}

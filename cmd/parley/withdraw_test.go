@@ -15,22 +15,23 @@ func enrollArgs(name, invitation string) []string {
 func TestPatternInvitationIsRotated(t *testing.T) {
 	h := newHost(t)
 	one, _ := h.initCluster("host1")
-	old := h.invitation("--tag", "role=worker", "worker-*")
+	old := h.invitationFile("--tag", "role=worker", "worker-*")
 	h.must(enrollArgs("worker-1", old)...)
 	h.must(enrollArgs("worker-7", old)...)
 	h.must("ca", "revoke", "node:worker-7")
 
 	rotation := h.do("ca", "invite", "worker-*")
+	current := h.saveInvitation(rotation.out)
 	h.wantContains(rotation.err, "keeps the settings of its earlier invitation: --tag role=worker", "no policy is published")
 	h.runSuggested(rotation, "ca withdraw")
 	revocation := h.runSuggested(rotation, "ca revoke")
 	h.wantOutput(8, []string{"withdrawn"}, enrollArgs("worker-2", old)...)
-	h.must(enrollArgs("worker-2", rotation.out)...)
+	h.must(enrollArgs("worker-2", current)...)
 	h.remove("worker-7")
-	h.wantOutput(8, []string{"revoked"}, enrollArgs("worker-7", rotation.out)...)
+	h.wantOutput(8, []string{"revoked"}, enrollArgs("worker-7", current)...)
 
 	h.runSuggested(revocation, "ca withdraw")
-	h.wantOutput(8, []string{"withdrawn"}, enrollArgs("worker-3", rotation.out)...)
+	h.wantOutput(8, []string{"withdrawn"}, enrollArgs("worker-3", current)...)
 	h.must("send", "--join", one.addr, "--identity", "worker-1/identity", "host1", "the nodes stay")
 	h.wantOutput(0, []string{"previously had --tag role=worker"}, "ca", "invite", "worker-*")
 }

@@ -4,6 +4,7 @@ package released
 
 import (
 	"crypto/rand"
+	"os"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -35,9 +36,9 @@ func TestCharterReachesReleasedLeavesAndHomes(t *testing.T) {
 				return strings.TrimSpace(first.command("ca", "invite", "--ca", "ca", name).End(0))
 			}
 			all := []*agent{first, start(programs[1], "s2", "agent", "--join", invite("s2"))}
-			invitation := invite("dev-*")
+			check(t, os.WriteFile(filepath.Join(m.Dir, "invitation"), []byte(invite("dev-*")), 0o600))
 			for name, program := range map[string]string{"dev-old": released, "dev-new": current} {
-				all = append(all, start(program, name, "agent", "--name", name, "--leaf=on", "--join", invitation))
+				all = append(all, start(program, name, "agent", "--name", name, "--leaf=on", "--join", "file:invitation"))
 			}
 			for _, a := range all {
 				for _, other := range all {

@@ -26,6 +26,7 @@ import (
 	"github.com/parley-mesh/parley/internal/auth/trust"
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/control/socket"
+	"github.com/parley-mesh/parley/internal/net/proxy"
 	"github.com/parley-mesh/parley/internal/text/display"
 )
 
@@ -262,6 +263,9 @@ func (o *agentOptions) finishSetup(ctx context.Context, c *command.Invocation, c
 	} else if flags != "" {
 		c.Notice("the identity does not store these settings, so add them to the service's agent.toml:%s", flags)
 	}
+	if address, _ := proxy.Parse(o.Proxy); address.HasPassword() {
+		c.Notice("the identity does not store the proxy or its password, so start the node with the same PARLEY_PROXY or configuration file")
+	}
 	c.Notice("%s is the identity of %s; start the node:\n  %s", o.Identity, cfg.Cluster.Name, start)
 	return nil
 }
@@ -277,7 +281,9 @@ func (o *agentOptions) flagsToRepeat() (flags string) {
 	add("bind", o.bind)
 	add("advertise", o.advertise)
 	add("outbox-at", o.outboxServers())
-	add("proxy", proxyToRepeat(o.Proxy))
+	if address, _ := proxy.Parse(o.Proxy); !address.HasPassword() {
+		add("proxy", address.String())
+	}
 	if o.leaf != "auto" {
 		add("leaf", o.leaf)
 	}

@@ -15,8 +15,9 @@ func caInviteCommand() *command.Command {
 		Name: "invite", Summary: "invite machines or people to join", Args: "NAME|PATTERN...", MinArgs: 1, MaxArgs: command.Many,
 		Description: `Prints one invitation per line, for use with "parley agent --join" or "parley context
 add NAME --join". Treat invitations as secrets. An invitation for a NAME works once. One for
-a PATTERN such as 'worker-*' works for any number of nodes. Nodes that have joined are not
-affected when the invitation expires.
+a PATTERN such as 'worker-*' works for any number of nodes, so it is accepted only from
+file:PATH, a variable or the configuration file. Nodes that have joined are not affected when
+the invitation expires.
 
 Inviting an unused NAME or the same PATTERN again keeps the earlier tags and role, unless you
 pass --tag or --issuer=false. To cancel an invitation, use "parley ca withdraw".
@@ -101,10 +102,10 @@ func (o *caInviteOptions) print(c *command.Invocation, i invited, isBulk bool) e
 	if isBulk && !charter.IsPattern(i.Name) {
 		return c.Print(i.Invitation + "\n")
 	}
-	uses := "one node"
+	uses, how := "one node", `pass it to "parley agent --join" or "parley context add NAME --join"`
 	if charter.IsPattern(i.Name) {
-		uses = "any number of nodes"
+		uses, how = "any number of nodes", `save it in a private file for "parley agent --join file:PATH", or set PARLEY_JOIN`
 	}
-	c.Notice(`the invitation for %s admits %s and expires in %s; pass it to "parley agent --join" or "parley context add NAME --join"`, i.Name, uses, roughly(o.lasts))
+	c.Notice(`the invitation for %s admits %s and expires in %s; %s`, i.Name, uses, roughly(o.lasts), how)
 	return c.Print(i.Invitation + "\n")
 }

@@ -26,8 +26,8 @@ func TestProxyPasswordIsNotPrinted(t *testing.T) {
 	}
 	var o agentOptions
 	o.Proxy = "ann:s3cret@proxy:3128"
-	if flags := o.flagsToRepeat(); !strings.Contains(flags, "USER:PASSWORD@proxy:3128") {
-		t.Errorf("got flags%s, want the credentials replaced by placeholders", flags)
+	if flags := o.flagsToRepeat(); strings.Contains(flags, "proxy") {
+		t.Errorf("got flags%s, want no --proxy, which would override the variable", flags)
 	}
 }
 

@@ -176,11 +176,9 @@ func gossipKey(c *command.Invocation, o command.GossipOptions) ([]byte, error) {
 	case o.KeyFile != "" && (o.Key == "" || o.KeyFileFrom > o.KeyFrom):
 		return readKeyFile(o.KeyFile)
 	case o.KeyFile != "" && o.KeyFileFrom == o.KeyFrom:
-		return nil, usage("--key-file cannot be combined with --key; use only one of them")
+		return nil, usage("both a gossip key and a key file are set; use only one of them")
 	case strings.TrimSpace(o.Key) == "":
 		return nil, nil
-	case o.KeyFrom == command.FromFlag:
-		c.Notice("other users can see --key in the process list; prefer --key-file or PARLEY_KEY")
 	case o.KeyFrom == command.FromFile && !c.ConfigIsPipe(): // a pipe leaves no key on disk
 		if _, err := secretfile.Read(c.ConfigPath); err != nil {
 			return nil, usage("the configuration file contains a gossip key: %v", err)

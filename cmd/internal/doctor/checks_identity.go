@@ -89,8 +89,8 @@ func duplicateNames(e *evidence) (found []Finding) {
 		case pattern != "":
 			f.Why += " Both were admitted by the invitation for " + name(pattern) + ": two machines have the same host name, or a disk was cloned."
 			f.Do = "On the newer machine, stop the agent and delete its identity and data directory. Restart the other if it has stopped. " +
-				"Then join the newer machine again with that invitation and an unused name that matches the pattern (for the service, add sudo and --setup):"
-			f.Command = "parley agent --name NEW-NAME --join INVITATION"
+				"Then join the newer machine again with that invitation, in a file, and an unused name that matches the pattern (for the service, add sudo and --setup):"
+			f.Command = "parley agent --name NEW-NAME --join file:PATH"
 		case !n.Expires.IsZero():
 			f.Why += " Both have a certificate for the name, which happens when a disk is cloned or an identity is copied. The node that stopped may be the original."
 			f.Do = "On the copy, stop the agent and delete its identity and data directory. Restart the original if it has stopped. " +

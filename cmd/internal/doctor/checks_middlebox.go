@@ -28,7 +28,7 @@ var (
 		wiretext.ProxyProtocol, "Disable the PROXY protocol for the gossip port on the load balancer. Then check again:", "parley doctor",
 	}
 	proxyFailure = interference{
-		wiretext.Proxy, "Fix the proxy problem that the error describes. If the proxy's address or password is wrong, restart the node with:", "parley agent --proxy USER:PASSWORD@HOST:PORT",
+		wiretext.Proxy, "Fix the proxy problem that the error describes. If the proxy's address or password is wrong, restart the node with:", "PARLEY_PROXY=USER:PASSWORD@HOST:PORT parley agent",
 	}
 )
 

@@ -3,6 +3,8 @@
 package netns
 
 import (
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 
@@ -63,11 +65,18 @@ func TestProxyWithAPassword(t *testing.T) {
 	proxy := laptop.gatewayIP() + ":3128"
 	router.runMiddlebox(middlebox{Listen: proxy, Target: server.Addr, OnlyTLS: true, Login: "ann:open@sesame"})
 
-	refused := laptop.machine("bob").Parley("agent", "--identity", "bob", "--join", server.Addr, "--proxy", "ann:old-sesame@"+proxy)
+	config := func(login string) string {
+		path := filepath.Join(t.TempDir(), "proxy.toml")
+		if err := os.WriteFile(path, []byte("proxy = '"+login+"@"+proxy+"'\n"), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		return path
+	}
+	refused := laptop.machine("bob").Parley("agent", "--identity", "bob", "--join", server.Addr, "--config", config("ann:old-sesame"))
 	refused.Await("rejects the user name or password")
 	refused.Kill()
 
-	flags := []string{"--join", server.Addr, "--proxy", "http://ann:open%40sesame@" + proxy}
+	flags := []string{"--join", server.Addr, "--config", config("http://ann:open%40sesame")}
 	laptop.sendsByJoin(server, flags...)
 	edge := laptop.start(flags...)
 	bothWays(edge, server)

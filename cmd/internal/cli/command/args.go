@@ -187,6 +187,9 @@ func (g givenFlag) spell() ([]string, error) {
 		return nil, Usage("%v", err)
 	}
 	for i, v := range values {
+		if err := g.checkNotSecret(v); err != nil {
+			return nil, err
+		}
 		values[i] = long + "=" + v
 	}
 	return values, nil

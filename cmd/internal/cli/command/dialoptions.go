@@ -14,7 +14,7 @@ type DialOptions struct {
 }
 
 const (
-	proxyUsage      = "run as a leaf, and connect through the HTTP proxy at `HOST:PORT` or http://USER:PASSWORD@HOST:PORT"
+	proxyUsage      = "run as a leaf, and connect through the HTTP proxy at `HOST:PORT`; to authenticate, set PARLEY_PROXY to USER:PASSWORD@HOST:PORT instead"
 	leafDirectUsage = "connect leaves to each other directly, which reveals their public addresses: `on|off`; with off on a leaf or its home, the home relays the traffic"
 )
 

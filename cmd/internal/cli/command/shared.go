@@ -116,7 +116,7 @@ func (o *GossipOptions) FlagsUnder(f *Flags, security, cluster string) {
 	f.String(&o.Identity, "identity", identityUsage).Global().Heading(security).Source(&o.IdentityFrom)
 	f.Cluster(&o.Cluster, clusterUsage).Heading(cluster)
 	f.String(&o.KeyFile, "key-file", keyFileUsage).Alias("k").Global().Heading(security).Source(&o.KeyFileFrom)
-	f.String(&o.Key, "key", "the gossip `KEY`; it is visible in the process list, so prefer --key-file or PARLEY_KEY").
+	f.String(&o.Key, "key", "the gossip `KEY`, only as PARLEY_KEY or in the configuration file; on the command line, use --key-file").
 		Global().Heading(security).Source(&o.KeyFrom)
 	f.Profile(&o.Profile, profileUsage).Heading(cluster)
 }
