@@ -1,6 +1,11 @@
 package identity
 
-import "bytes"
+import (
+	"bytes"
+	"fmt"
+	"slices"
+	"strings"
+)
 
 // These functions check a policy before the CA publishes it.
 
@@ -23,6 +28,40 @@ func excessOfPolicy(text []byte) []string {
 	}
 	return linesOf(p.excessWarnings("the policy"))
 }
+
+// checkClaims returns an error if a policy leaves all groups or all names open to every node, although its author is
+// unlikely to have intended that. Nodes do not apply this check, because they must load stored policies.
+func checkClaims(text []byte) error {
+	p, _, err := parsePolicyText(bytes.TrimPrefix(text, []byte("\ufeff")))
+	if err != nil {
+		return nil
+	}
+	allowsAllMessages := p.isOpen() || slices.ContainsFunc(p.rules, func(r rule) bool { return r.kinds == nil && r.isUniversal() })
+	var omitted, examples, lines []string
+	for _, claim := range []struct {
+		rules                 []rule
+		action, example, line string
+	}{
+		{p.groups, "enter groups", `"node:worker-* enter workers"`, `"node:* enter *"`},
+		{p.offers, "offer names", `"node:db-* offer postgres"`, `"node:* offer *"`},
+	} {
+		isReserved := slices.ContainsFunc(claim.rules, func(r rule) bool { return r.nodes != "*" })
+		if isReserved && slices.ContainsFunc(claim.rules, rule.isUniversal) {
+			return fmt.Errorf("%s lets every node %s, so the other rules of that kind restrict nothing; remove it", claim.line, claim.action)
+		}
+		if len(claim.rules) == 0 && !allowsAllMessages {
+			omitted, examples, lines = append(omitted, claim.action), append(examples, claim.example), append(lines, claim.line)
+		}
+	}
+	if len(omitted) == 0 {
+		return nil
+	}
+	return fmt.Errorf("the policy restricts messages, but does not say who may %s, so any node could receive the traffic that is meant for others; "+
+		"add rules such as %s, or allow every node with %s", strings.Join(omitted, " or "), strings.Join(examples, " and "), strings.Join(lines, " and "))
+}
+
+// isUniversal reports whether r applies to every node and every name.
+func (r rule) isUniversal() bool { return r.nodes == "*" && slices.Contains(r.topics, "*") }
 
 func linesOf(warnings []Warning) (lines []string) {
 	for _, w := range warnings {

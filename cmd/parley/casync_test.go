@@ -110,7 +110,7 @@ func TestCAAuthenticatesItself(t *testing.T) {
 		t.Fatal(err)
 	}
 	h.env = append(h.env, "TMPDIR="+filepath.Join(h.dir, "tmp"))
-	h.script("policy.txt", "node:nobody send nothing\nnode:host1 home *\n")
+	h.script("policy.txt", "node:nobody send nothing\nnode:host1 home *\n"+openClaims)
 	h.wantOutput(0, []string{"in effect at 2 of 2"}, "ca", "policy", "--join", one.addr, "policy.txt")
 	h.wantOutput(0, []string{"in effect at 2 of 2"}, "ca", "adopt", "--join", one.addr)
 	if seen := h.must("ca", "list", "--join", one.addr) + h.must("members", "-a", "host1"); strings.Contains(seen, "parley-ca-") {

@@ -47,7 +47,7 @@ func TestPolicyIsPublishedByOneCommand(t *testing.T) {
 	h.must("context", "add", "prod", "--join", h.invitation("--tag", "role=admin", "alice"))
 	h.script("policy.txt", "nonsense\n")
 	h.fails(1, []string{"line 1"}, "ca", "policy", "policy.txt")
-	h.script("policy.txt", "node:bob * *\n")
+	h.script("policy.txt", "node:bob * *\n"+openClaims)
 	h.wantOutput(0, []string{"in effect at 1 of 1"}, "ca", "policy", "policy.txt")
 	h.wantOutput(0, []string{"node:bob"}, "ca", "policy")
 	h.wantOutput(8, []string{"policy"}, "send", "--context", "prod", "host1", "hello")
@@ -91,7 +91,7 @@ func TestReplaceTheCA(t *testing.T) {
 func TestAdoptARunningCluster(t *testing.T) {
 	h := newHost(t)
 	h.must("ca", "init")
-	h.script("ca/policy", "node:node2 * *\n")
+	h.script("ca/policy", "node:node2 * *\n"+openClaims)
 	h.must("ca", "issue", "node1", "node2", "away", "thief")
 	h.must("ca", "revoke", "thief")
 	h.copy("ca", "copy")

@@ -294,7 +294,7 @@ func TestAdviceForPolicies(t *testing.T) {
 	h.identityFile("node2/identity", "policy", "node:* * *\n")
 	h.must("reload", "--agent", "node2")
 	drift := h.awaitFinding("node1", "policy_drift", "different policies")
-	h.script("policy.txt", "node:node1 * *\n")
+	h.script("policy.txt", "node:node1 * *\n"+openClaims)
 	h.runAdvice(drift, "FILE", "policy.txt")
 	h.awaitResolved("node1", drift)
 
@@ -309,7 +309,7 @@ func TestAdviceForPolicies(t *testing.T) {
 	rejects := h.awaitFinding("node1", "policy", "denies")
 	_, rule, _ := strings.Cut(rejects.Do, "add the line ")
 	rule, _, _ = strings.Cut(rule, " to the ")
-	h.script("policy.txt", "node:node1 * *\n"+rule+"\n")
+	h.script("policy.txt", "node:node1 * *\n"+openClaims+rule+"\n")
 	h.runAdvice(rejects, "FILE", "policy.txt")
 	h.awaitResolved("node1", rejects)
 	h.must("send", "--agent", "node2", "node1", "hello")

@@ -10,6 +10,7 @@ import (
 const (
 	joinedRules   = "node:* send orders.*tag:role=admin * *\n"
 	separateRules = "node:* send orders.*\ntag:role=admin * *\n"
+	openClaims    = "node:* enter *\nnode:* offer *\n"
 	excessFinding = "allows too much"
 )
 
@@ -20,14 +21,14 @@ func TestPolicyThatAllowsTooMuchIsRefused(t *testing.T) {
 	h.fails(1, []string{"nothing was changed", "line 1", `new line before "tag:role=admin"`, "line 2", "!deploy"}, "ca", "policy", "policy.txt")
 	h.wantOutput(0, []string{"no policy is published"}, "ca", "policy")
 
-	h.create("policy.txt", separateRules+"node:* write online:owned\n")
+	h.create("policy.txt", separateRules+"node:* write online:owned\n"+openClaims)
 	h.wantOutput(0, []string{"warning", "line 3", "in effect at 1 of 1"}, "ca", "policy", "policy.txt")
 }
 
 // The policy starts as a node's file, and is then published by the adoption of the cluster.
 func TestPolicyInForceThatAllowsTooMuch(t *testing.T) {
 	h := newHost(t)
-	h.must("ca", "init")
+	h.must("ca", "issue", "--init", "earlier")
 	h.create("ca/policy", joinedRules)
 	h.must("ca", "issue", "node1")
 	doctor := func() string { return h.do("doctor", "--agent", "node1", "--timeout", "1m").out }
@@ -56,7 +57,32 @@ func TestPolicyInForceThatAllowsTooMuch(t *testing.T) {
 	}
 	h.create("policy.txt", h.must("ca", "policy"))
 	h.fails(1, []string{"start a new line"}, "ca", "policy", "policy.txt")
-	h.create("policy.txt", separateRules)
+	h.create("policy.txt", separateRules+openClaims)
 	h.must("ca", "policy", "policy.txt")
 	awaitNoFinding()
+}
+
+func TestNewPolicyNeedsEnterAndOfferRules(t *testing.T) {
+	h := newHost(t)
+	lines := []string{`"node:* enter *"`, `"node:* offer *"`}
+	h.must("ca", "init")
+	h.create("ca/policy", separateRules)
+	h.fails(1, lines, "ca", "issue", "node1")
+	h.fails(1, lines, "init", "node1", "--setup", "--ca", "ca", "--data-dir", "first", "--bind", "127.0.0.1:0")
+	h.create("ca/policy", separateRules+openClaims)
+	h.must("ca", "issue", "earlier")
+
+	// A policy that is already in use is copied, loaded, adopted and republished as it is.
+	h.create("ca/policy", separateRules)
+	h.must("ca", "issue", "node1")
+	one := h.secured("node1")
+	h.wantOutput(0, []string{"published ca/policy"}, "ca", "adopt", "--issuer", "node1")
+	one.stop()
+	h.secured("node1")
+	h.must("ca", "policy", "ca/policy")
+
+	h.create("policy.txt", separateRules+"node:* push metrics\n")
+	h.fails(1, append(lines, "nothing was changed"), "ca", "policy", "policy.txt")
+	h.create("policy.txt", separateRules+"node:* push metrics\n"+openClaims)
+	h.wantOutput(0, []string{"in effect at 1 of 1"}, "ca", "policy", "policy.txt")
 }

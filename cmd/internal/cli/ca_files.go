@@ -10,6 +10,7 @@ import (
 
 	"github.com/parley-mesh/parley/cmd/internal/cli/command"
 	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/storage/fsutil"
 )
 
@@ -44,6 +45,19 @@ func copyClusterFiles(c *command.Invocation, ca, dir string) error {
 		if err := writeIdentityFile(to, f.mode, b); err != nil {
 			return err
 		}
+	}
+	return nil
+}
+
+// checkFirstPolicy checks the CA's policy file if it is known to be new, because the CA has not issued any identity.
+func (r *issuing) checkFirstPolicy() error {
+	path := filepath.Join(r.ca, identity.FilePolicy)
+	text, _ := readIdentityFile(path) // copyClusterFiles reports an unreadable file
+	if len(text) == 0 || r.charter != nil || !r.record.Complete || len(r.record.Names()) > 0 {
+		return nil
+	}
+	if err := friend.Of(r.authority).CheckPolicyClaims(text); err != nil {
+		return usage("nothing was issued: %s: %v", path, err)
 	}
 	return nil
 }

@@ -90,6 +90,9 @@ func (o *caIssueOptions) Run(_ context.Context, c *command.Invocation) error {
 	if err := run.readCharter(); err != nil {
 		return err
 	}
+	if err := run.checkFirstPolicy(); err != nil {
+		return err
+	}
 	for _, name := range c.Args { // check all before issuing any
 		if err := run.check(name); err != nil {
 			return err

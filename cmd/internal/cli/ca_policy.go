@@ -16,7 +16,8 @@ func caPolicyCommand() *command.Command {
 
 If a node's identity directory also contains a "policy" file, a message must be allowed by
 both. The line "node:* * *" allows everything. A rule that clearly allows more than
-intended, such as "* !deploy", is rejected.`,
+intended, such as "* !deploy", is rejected. So is a new policy that restricts messages but
+lacks an "enter" rule for groups or an "offer" rule for ports and services.`,
 		Examples: `
 $ echo 'node:* * *' > policy.txt
 $ parley ca policy policy.txt

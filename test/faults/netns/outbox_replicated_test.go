@@ -39,7 +39,7 @@ func startReplicatedCluster(t *testing.T) *replicatedCluster {
 	}
 	admin := machines[0]
 	admin.agent.WaitStatus("alive", "web2", "worker1", "worker2", "s1", "s2", "s3")
-	const policy = "node:s* outbox,request job\nnode:web* outbox,request job\n"
+	const policy = "node:s* outbox,request job\nnode:web* outbox,request job\nnode:* enter,offer *\n"
 	admin.must(os.WriteFile(filepath.Join(admin.Dir, "policy.txt"), []byte(policy), 0o600))
 	admin.agent.Parley("ca", "adopt", "--issuer", "web1,web2").End(0)
 	admin.agent.Parley("ca", "policy", "policy.txt").End(0)

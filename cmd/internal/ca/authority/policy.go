@@ -27,6 +27,10 @@ func (ed *Editor) setPolicy(file string, text []byte) error {
 	if excess := friend.Of(ed.signer).PolicyExcess(text); len(excess) > 0 {
 		return usage("nothing was changed: %s: %s", file, strings.Join(excess, ". Also, "))
 	}
+	isPublished := len(ed.Policy()) > 0 && charter.PolicyDigest(text) == charter.PolicyDigest(ed.Policy())
+	if err := friend.Of(ed.signer).CheckPolicyClaims(text); err != nil && !isPublished {
+		return usage("nothing was changed: %s: %v", file, err)
+	}
 	return ed.draftPolicy(file, text)
 }
 
