@@ -260,7 +260,9 @@ func TestHTTPFlags(t *testing.T) {
 	h.fails(1, []string{"enable it with"}, "agent", "--bind", "127.0.0.1:0", "--http-token-file", key)
 	h.fails(1, []string{"https://"}, "agent", "--bind", "127.0.0.1:0", "--http", "127.0.0.1:0", "--http-origin", "*")
 
-	one := h.agent("node1", "--http", "0.0.0.0:0", "--http-token-file", key, "--http-host", "gw.example.org")
+	h.fails(1, []string{"--http-behind-proxy"}, "agent", "--bind", "127.0.0.1:0", "--http", "0.0.0.0:0", "--http-token-file", key)
+
+	one := h.agent("node1", "--http", "0.0.0.0:0", "--http-behind-proxy", "--http-token-file", key, "--http-host", "gw.example.org")
 	if strings.Contains(one.errOut.String(), "chmod") {
 		t.Errorf("the agent suggests chmod for a private token file: %s", one.errOut.String())
 	}

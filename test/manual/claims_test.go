@@ -125,8 +125,13 @@ var deliveryClaims = map[string][4]string{
 var securityClaims = map[string][]string{
 	"Loopback": {
 		"cmd/parley.TestPorts", "cmd/parley.TestBadIdentities", "cmd/parley.TestInsecureAgentWarns",
-		"unicast.TestNodeWithoutCertificateCannotCallSecuredNode",
+		"unicast.TestNodeWithoutCertificateCannotCallSecuredNode", "cluster.TestOpenAddressNeedsANamedChoice",
 	},
+	"One user": {
+		"test/interop/endpoints.TestOnlyAnInsecureNodeServesOtherUsers", "cluster.TestPrivateNodeRejectsAnotherUsersStream",
+		"cluster.TestInsecureNodesOfDifferentUsersJoin",
+	},
+	"Other users outside Linux": {noPromise},
 	"TLS": {
 		"identity.TestHandshakeAndSealAuthenticateNames", "cluster.TestOnlyNodesWithCertificatesJoin",
 	},
@@ -169,7 +174,7 @@ var securityClaims = map[string][]string{
 		"unicast.TestForgedSenderNameIsRejected", "unicast.TestMessageIDOfAnotherNodeGivesNoAccess", "unicast.TestStreamIDsOfOthers",
 		"broadcast.TestForgedGossip", "sp.TestNamedConnectionsAreAuthenticated",
 	},
-	"Groups": {"test/scenarios.TestGroupPolicy"},
+	"Groups": {"test/scenarios.TestGroupPolicy", "identity.TestNewPolicyMustSayWhoMayEnterAndOffer"},
 	"Fair shares": {
 		"cluster.TestNewInstancesAreRateLimitedPerName", "cluster.TestChecksOfOneNameAreLimited",
 		"cluster.TestInstancesShareLimits", "cluster.TestMemberLogIsRateLimitedPerName", "unicast/internal/once.TestFullKeysLeaveCapacityForSmallSenders",
@@ -221,7 +226,7 @@ var securityClaims = map[string][]string{
 		"internal/auth/trust.TestSlowUnknownPeerGetsBoundedTimeAndMemory",
 	},
 	"A stolen invitation": {
-		"test/sim/trust.TestInvitationWorksOnce",
+		"test/sim/trust.TestInvitationWorksOnce", "internal/auth/charter.TestInvitationIsUsedOnlyOnceItsUseIsSaved",
 		"test/sim/trust.TestOneOfTwoRacingUsersWins",
 		"internal/auth/charter.TestExcludedMachineLosesTheGossipKey",
 		"test/sim/trust.TestCharterChangesFromBothSidesOfPartitionMerge",
@@ -275,12 +280,14 @@ var securityClaims = map[string][]string{
 	},
 	"On the same machine": {
 		"internal/control/socket.TestSocketModes", "cmd/internal/agent/server.TestOtherUsersAreRefused", "cmd/parley.TestBadIdentities",
+		"cluster.TestPrivateNodeIgnoresPacketWithForgedSource", "cluster.TestPrivateNodeSendsNoPacketToAnotherUser",
 	},
 	"In the socket's Unix group": {
 		"cmd/internal/agent/server.TestSocketGroupPermissionsOnEveryRoute", "internal/control/socket.TestGroupCountsOnlyWhileTheModeHolds",
 		"cmd/parley.TestProgramUnderItsOwnUser",
 	},
 	"With a scoped token or ticket": {
+		"cmd/internal/agent/server.TestInvalidTokenFileOnlyRemovesRights",
 		"cmd/internal/agent/server.TestScopesAgainstEveryRoute", "cmd/internal/agent/session.TestScopesAgainstEveryFrame",
 		"cmd/internal/agent/server.TestReplacingTokensClosesStreamsThatLostRights", "cmd/parley.TestReloadAppliesTokens",
 		"cmd/internal/agent/session.TestScopesReachOnlyJobsOfTheirTopics",
@@ -330,7 +337,7 @@ var securityClaims = map[string][]string{
 		"unicast.TestPlainEndpointIsOptInAndAnonymous", "unicast.TestPlainMessagesAreRoutedByEmptyTopic",
 	},
 	"Programs behind ports": {noPromise},
-	"Gateway traffic":       {noPromise},
+	"Gateway traffic":       {"cmd/internal/cli.TestSecuredAgentRefusesACleartextGateway", "cmd/internal/agent/server.TestTicketIsNeverUnscoped"},
 	"Jobs on one topic":     {noPromise},
 	"Files": {
 		"unicast.TestPolicy", "cmd/parley.TestFilesOutOfReach",
@@ -348,6 +355,7 @@ var securityClaims = map[string][]string{
 	"A process that reaches only revoked nodes": {noPromise},
 	"The network": {noPromise},
 	"Secrets": {
+		"cmd/internal/cli.TestSecretsAreNotAcceptedAsArguments", "cmd/internal/handler/shell.TestCommandInheritsNoSecretOrMemoryLimit",
 		"cmd/parley.TestCACommands", "cmd/internal/cli.TestGossipKeySources", "cmd/parley.TestHTTPFlags",
 		"cmd/parley.TestSecretsAreNotRevealed", "cmd/parley.TestSeedCommandRevealsNoInvitation",
 	},

@@ -145,7 +145,7 @@ func TestKubernetesCommands(t *testing.T) {
 	issuer := newPod(t, "parley.yaml", "parley-0", "127.0.0.1:0", service)
 	issuer.join(first.exec("authority", "sh", "-c", caCommand(t, "invite --issuer"), "invite", "parley-0").End(0))
 	publish := caCommand(t, "policy")
-	first.exec("authority", "sh", "-c", "echo 'tag:role=worker send default' | "+publish).End(0)
+	first.exec("authority", "sh", "-c", "printf 'tag:role=worker send default\\nnode:* enter,offer *\\n' | "+publish).End(0)
 	var secret string
 	for i := range 2 {
 		worker := newPod(t, "workers.yaml", fmt.Sprint("worker-5d8f-", i), "127.0.0.1:0", service)
