@@ -196,7 +196,8 @@ import (
 // node that has moved, in RFC 5952 form; the node's gossip keeps using its first address as an identifier. The tag
 // "parley/states" contains a filter, as above, of the names of the node's shared states. The tag "parley/also"
 // contains one or two additional IP addresses of the node, separated by a comma. With any other value, these are
-// ordinary tags.
+// ordinary tags. The tag "parley/cookie" holds a secret of a node that admits only its own user. Gossip packets to
+// that node start with the secret.
 //
 // # Record
 //
