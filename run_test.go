@@ -60,7 +60,11 @@ func TestRunEndsWhenTheNameIsTaken(t *testing.T) {
 		clone := c.Config(parley.Config{Name: "clone"})
 		clone.Name = "b"
 		second := open(t, clone)
-		if err := first.Run(t.Context(), second.Join); !errors.Is(err, cluster.ErrNameTaken) {
+		if err := first.Join(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		ready := func(context.Context) error { return errors.New("the second node became ready") }
+		if err := second.Run(t.Context(), ready); !errors.Is(err, cluster.ErrNameTaken) {
 			t.Error(err)
 		}
 	})

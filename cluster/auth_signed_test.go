@@ -404,7 +404,7 @@ func TestRejoinAfterClockIsSetBack(t *testing.T) {
 	})
 }
 
-func TestLowerEpochStopsWhenNodesShareCertificate(t *testing.T) {
+func TestSecondNodeStopsWhenNodesShareCertificate(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		for _, epochs := range [][2]uint64{{1000, 2000}, {2000, 1000}} {
 			w := newPKI(t)
@@ -416,10 +416,7 @@ func TestLowerEpochStopsWhenNodesShareCertificate(t *testing.T) {
 				_, _ = n.Join(testContext(t), a.Addr()) // may fail because the name is taken
 				nodes = append(nodes, n)
 			}
-			loser, winner := nodes[0], nodes[1]
-			if epochs[0] > epochs[1] {
-				loser, winner = winner, loser
-			}
+			winner, loser := nodes[0], nodes[1]
 			testwait.For(t, "the loser stops", func() bool { return errors.Is(loser.Err(), ErrNameTaken) })
 			converge(t, a, winner)
 		}

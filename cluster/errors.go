@@ -38,8 +38,8 @@ var (
 	// ErrAlive means that Forget was given the name of a live member.
 	ErrAlive = errors.New("node is alive")
 
-	// ErrNameTaken means that the node stopped because a newer node is running under the same name.
-	ErrNameTaken = errors.New("name taken by a newer node")
+	// ErrNameTaken means that the node stopped because another node is running under the same name.
+	ErrNameTaken = errors.New("name taken by another node")
 
 	// ErrKeyMismatch means that a seed uses a different gossip key, or that only one of the two nodes has a
 	// key.
@@ -52,7 +52,8 @@ var (
 	// a version that is too old, the seed is leaving, or MaxMembers has been reached.
 	ErrRefused = errors.New("responded, but is leaving or was rejected as a member (see this node's log)")
 
-	// ErrSelf means that a seed is this node itself.
+	// ErrSelf means that a seed is this node itself. An error of Node.Join also matches it if the seed is another
+	// address, such as a load balancer's, that led only to this node.
 	ErrSelf = seeds.ErrSelf
 
 	// ErrUnreachableFrom means that a seed cannot connect to this node, and this node did not become a leaf. Either

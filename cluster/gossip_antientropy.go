@@ -25,9 +25,10 @@ const exchangeTrips = 12
 // has the peer's member list. The peer has also merged this node's state, unless the wait for that timed out.
 func (j *joiner) exchange(ctx context.Context, addr netip.AddrPort) error {
 	began := time.Now()
-	err := j.pushPull(ctx, addr)
+	pushPull := func() error { return j.pushPull(ctx, addr) }
+	err := untilOtherNode(pushPull)
 	if err == nil && j.node.verifier.fetchCertificates(ctx, addr, began) {
-		err = j.pushPull(ctx, addr) // repeat, because memberlist dropped the records whose certificates were missing
+		err = untilOtherNode(pushPull) // repeat, because memberlist dropped the records whose certificates were missing
 	}
 	return err
 }
@@ -44,8 +45,8 @@ func (j *joiner) pushPull(ctx context.Context, addr netip.AddrPort) error {
 		// Wait until the peer has merged this node's state. memberlist replies first, then merges, then closes the
 		// connection.
 		ticket.AwaitClose(n.settings.profile.retryDial)
-		if j.selfExchanges.Load() != withSelf && n.view.isAlone() {
-			return ErrSelf // addr is another address of this node, such as a forwarded port
+		if j.selfExchanges.Load() != withSelf {
+			return errLoopedBack
 		}
 		return nil
 	}
@@ -116,7 +117,7 @@ func (j *joiner) mergeState(b []byte) {
 		return
 	}
 	if s.From.ID == n.instance {
-		// This node has dialed itself under another address. pushPull sees the counter change and returns ErrSelf.
+		// This node has dialed itself under another address. pushPull sees the counter change.
 		j.selfExchanges.Add(1)
 		return
 	}

@@ -33,22 +33,15 @@ func (e *foreignError) Error() string {
 
 // rejoinAt is like joinAt for a saved address, which may now belong to a different cluster.
 func (j *joiner) rejoinAt(ctx context.Context, addr netip.AddrPort) error {
-	return j.joinTarget(ctx, redial.Target{Addr: addr})
+	return j.joinTarget(ctx, addr, &redial.Target{Addr: addr})
 }
 
-func (j *joiner) joinTarget(ctx context.Context, t redial.Target) error {
-	if j.node.identity != nil || t.Seed && t.Name == "" {
-		return j.joinAt(ctx, t.Addr)
-	}
-	result, err := j.query(ctx, t.Addr, false)
-	if err != nil {
-		return err
-	}
-	if j.isForeign(t, result) {
-		return &foreignError{name: result.member, addr: t.Addr}
-	}
-	mlnet.Restart(ctx)
-	return j.joinAt(ctx, t.Addr)
+// hasReachedMemberAt reports whether addr has led to a listed member, as a load balancer's address does.
+func (j *joiner) hasReachedMemberAt(addr netip.AddrPort) bool {
+	n := j.node
+	return slices.ContainsFunc(n.gossipers(), func(r *roster.Record) bool {
+		return r.Key != n.key && slices.Contains(n.dialer.Candidates(r), addr)
+	})
 }
 
 // isForeign reports whether the node that answered at a target belongs to another cluster. Node names alone prove
@@ -69,7 +62,9 @@ func (j *joiner) isForeign(t redial.Target, result *queryResult) bool {
 	mayHaveMoved := !view.KnowsAsker && view.HasJoined
 	hasOtherSeeds := mayHaveMoved && !slices.ContainsFunc(view.Seeds, isKnownSeed)
 	if t.Seed {
-		return hasOtherSeeds && result.member == t.Name // a configured seed is joined even if a different node now has its address
+		// A configured seed is joined even if a different node has replaced its member. That does not apply to an
+		// address that no member advertised, because any number of nodes can be behind it.
+		return hasOtherSeeds && (result.member == t.Name || t.Name == "")
 	}
 	return !j.knowsLocked(result.member) || hasOtherSeeds || mayHaveMoved && slices.ContainsFunc(view.Members, isUnknown) ||
 		slices.ContainsFunc(view.Members, j.conflictsLocked)
@@ -192,7 +187,7 @@ func (j *joiner) oldestPeerLocked() (oldest *roster.Record) {
 }
 
 // A query asks a member about its cluster without joining it. It has three uses:
-//   - Before a node rejoins at a saved address, it checks that the address still belongs to its own cluster.
+//   - Before a node joins, it checks which node and cluster are at the address (join_screen.go).
 //   - After a node has joined, it learns which nodes are down (join_departed.go).
 //   - An observer that finds only one member learns whether that member has joined its cluster (join_pending.go).
 
@@ -202,7 +197,9 @@ type queryResult struct {
 	departed []wire.Departed
 }
 
-func (j *joiner) query(ctx context.Context, addr netip.AddrPort, wantDeparted bool) (*queryResult, error) {
+func (r *queryResult) key() string { return roster.Key(r.member, r.view.Instance) }
+
+func (j *joiner) query(ctx context.Context, addr netip.AddrPort, q wire.Query) (*queryResult, error) {
 	n := j.node
 	conn, _, err := n.dialer.openControl(ctx, nil, addr, func() {})
 	if err != nil {
@@ -210,8 +207,7 @@ func (j *joiner) query(ctx context.Context, addr netip.AddrPort, wantDeparted bo
 	}
 	defer conn.Close()
 	defer context.AfterFunc(ctx, conn.Close)()
-	request := wire.Query{Asker: n.name, WantDeparted: wantDeparted}.Append(nil)
-	body, err := n.dialer.greet(ctx, conn, addr, wire.FrameCheck, request, wire.FrameChecked)
+	body, err := n.dialer.greet(ctx, conn, addr, wire.FrameCheck, q.Append(nil), wire.FrameChecked)
 	if err != nil {
 		return nil, err
 	}
@@ -219,7 +215,15 @@ func (j *joiner) query(ctx context.Context, addr netip.AddrPort, wantDeparted bo
 	if err != nil {
 		return nil, fmt.Errorf("responded, but not as a Parley node: %w", err)
 	}
+	if q.Instance != 0 { // the peer may have to probe the holder of the name, twice
+		wait := 2*claimTime + n.settings.profile.queryTimeout
+		mlnet.ExtendDeadline(ctx, wait)
+		conn.SetHeartbeatInterval(wait)
+	}
 	view, err := readFrame(conn, wire.FrameView, wire.ParseView)
+	if err != nil {
+		return nil, cmp.Or(contextErr(ctx), fmt.Errorf("did not finish its response: %w", err))
+	}
 	result := &queryResult{member: checked.Member, view: view}
 	for err == nil && len(result.departed) < min(int(view.Departed), 2*n.settings.MaxMembers) {
 		var d wire.Departed
@@ -248,6 +252,11 @@ func (j *joiner) answerQuery(conn *control.Conn, q wire.Query) error {
 	n := j.node
 	isJoining := j.isJoining()
 	view := wire.View{HasJoined: j.hasJoinedSeed() || isJoining, Seeds: pick(j.seedAddresses(), wire.MaxViewEntries)}
+	n.conflicts.yieldIfRunning(q.Holder)
+	if q.Instance != 0 {
+		view.Holder = n.conflicts.answerClaim(q)
+	}
+	view.Instance, view.IsNewcomer = n.instance, n.conflicts.isNewcomer()
 	members := n.gossipers()
 	slices.SortFunc(members, func(a, b *roster.Record) int { return cmp.Compare(a.Name, b.Name) })
 	for _, r := range members {

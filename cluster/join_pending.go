@@ -6,6 +6,7 @@ import (
 
 	"github.com/parley-mesh/parley/cluster/internal/mlnet"
 	"github.com/parley-mesh/parley/cluster/internal/peercache"
+	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/wiring"
 )
@@ -60,7 +61,7 @@ func (j *joiner) checkOnlyMember(ctx context.Context) (isPending bool) {
 	}
 	ctx, cancel := mlnet.WithRoundTripTimeout(ctx, n.timing.scaled(n.settings.profile.dial), exchangeTrips)
 	defer cancel()
-	result, err := j.query(ctx, n.dialer.Addr(member), false)
+	result, err := j.query(ctx, n.dialer.Addr(member), wire.Query{Asker: n.name})
 	if err != nil {
 		n.quiet.Warn("cannot ask the only member whether it has joined its cluster; retrying", "peer", member.Name, "err", err)
 		return true

@@ -182,7 +182,7 @@ func (j *joiner) dialTargets(ctx context.Context, targets []redial.Target) {
 		defer j.beginSeedJoin()()
 	}
 	defer j.updateTargets() // refreshes the status of the seeds
-	errs := j.inBackground(ctx, len(targets), func(ctx context.Context, i int) error { return j.joinTarget(ctx, targets[i]) })
+	errs := j.inBackground(ctx, len(targets), func(ctx context.Context, i int) error { return j.joinTarget(ctx, targets[i].Addr, &targets[i]) })
 	alive := j.census().alive
 	for i, err := range errs {
 		t := targets[i]
@@ -265,7 +265,7 @@ func (j *joiner) inBackground(ctx context.Context, count int, join func(context.
 
 // census is a summary of the live members. It omits other leaves, whose addresses may also belong to other nodes.
 type census struct {
-	alive map[netip.AddrPort]bool // every address of a live member, including this node
+	alive map[netip.AddrPort]bool // every address that a live member advertises, including this node
 	peers int
 }
 
@@ -287,7 +287,13 @@ func (j *joiner) censusLocked() census {
 		if !r.Alive() {
 			continue
 		}
-		for _, addr := range append(n.dialer.Candidates(r), n.dialer.Addr(r)) {
+		// An address at which r was reached, but which r does not advertise, may lead to other nodes next time. Leaves and
+		// observers leave it to the members to find those.
+		addrs := r.Addrs()
+		if r.Key != n.key && (n.settings.Observer || n.selfLocked().Leaf) {
+			addrs = n.dialer.Candidates(r)
+		}
+		for _, addr := range addrs {
 			c.alive[addr] = true
 		}
 		if r.Key != n.key {
@@ -404,7 +410,7 @@ func (j *joiner) updateSeedStatus(e seeds.Entry, c census, departed map[netip.Ad
 		}
 	}
 	if failure != nil {
-		j.seeds.Failed(e.Seed, failure)
+		j.noteSeedFailure(e.Seed, failure)
 	}
 }
 

@@ -3,6 +3,7 @@ package cluster
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"net/netip"
 	"slices"
@@ -41,9 +42,44 @@ func (j *joiner) seedStatus() (status []SeedStatus) {
 	entries := j.seeds.Explicit()
 	anyWorks := slices.ContainsFunc(entries, func(e seeds.Entry) bool { return !e.Tried.IsZero() && !e.IsFailing() })
 	for _, e := range entries {
-		status = append(status, SeedStatus{Seed: e.Text, Tried: e.Tried, Err: e.Err, Dead: e.IsFailing() && !(e.Retired && anyWorks)})
+		s := SeedStatus{Seed: e.Text, Tried: e.Tried, Err: e.Err, Dead: e.IsFailing() && !(e.Retired && anyWorks)}
+		if e.IsFailing() && !errors.As(e.Err, new(*listError)) {
+			s.Err = withTried(e.Err, j.targets.CountTried(e.Addrs), len(e.Addrs))
+		}
+		status = append(status, s)
 	}
 	return status
+}
+
+// noteSeedFailure records a failed attempt in the seed's status. A seed that led only to this node has failed only while
+// the node is alone, because a healthy balancer does that now and then, and a forwarded port always.
+func (j *joiner) noteSeedFailure(s seed, err error) {
+	switch {
+	case !errors.Is(err, errLoopedBack):
+		j.seeds.Failed(s, err)
+	case j.node.view.isAlone():
+		j.seeds.Failed(s, errNoOtherNode)
+	default:
+		j.seeds.LedToSelf(s)
+	}
+}
+
+// listError is the error of one of a seed's many addresses.
+type listError struct {
+	error
+	tried, total int
+}
+
+func (e *listError) Error() string {
+	return fmt.Sprintf("%v (tried %d of %d addresses)", e.error, e.tried, e.total)
+}
+func (e *listError) Unwrap() error { return e.error }
+
+func withTried(err error, tried, total int) error {
+	if total <= firstAddresses {
+		return err
+	}
+	return &listError{err, tried, total}
 }
 
 func addressError(addr string, reason error) error {

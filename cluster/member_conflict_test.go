@@ -16,7 +16,8 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
-func TestNewerNodeTakesName(t *testing.T) {
+// Both nodes have peers when they meet, so neither is a newcomer.
+func TestNewerNodeKeepsNameWhenClustersMerge(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		old := start(t, "node1", withEpoch(1000))
 		third := start(t, "node2")
@@ -26,6 +27,8 @@ func TestNewerNodeTakesName(t *testing.T) {
 
 		newer := start(t, "node1", withEpoch(2000))
 		newerEvents := watch(t, newer)
+		fourth := start(t, "node3")
+		join(t, newer, fourth)
 		join(t, newer, third)
 
 		testwait.For(t, "the older one stops", func() bool { return old.Err() != nil })
@@ -40,7 +43,7 @@ func TestNewerNodeTakesName(t *testing.T) {
 		}
 		testwait.For(t, "the winner counts the conflict", func() bool { return newer.Stats().Conflicts == 1 })
 		testwait.For(t, "the winner emits a conflict event", func() bool { return strings.Contains(newerEvents.of("node1"), "conflict") })
-		converge(t, newer, third)
+		converge(t, newer, third, fourth)
 		testwait.For(t, "the loser is forgotten", func() bool { return third.instanceStatus(old.key) == "" })
 		// The newer node checks the older one directly, so the older one may leave before the third node has
 		// processed the newer one's join.
@@ -195,8 +198,9 @@ func TestOthersLogConflict(t *testing.T) {
 				if log.has("same name") {
 					t.Fatalf("got log %q, want no name conflict", log.lines)
 				}
-				for range 4 {
+				for i := range 4 {
 					newer := start(t, "web")
+					join(t, newer, start(t, fmt.Sprint("peer", i))) // a newcomer would be refused
 					join(t, newer, old)
 					time.Sleep(2 * logInterval)
 					if !log.has("WARN", "same name", old.Addr(), newer.Addr()) || log.has("gossip keys") || log.has(mlnet.ErrThirdParty.Error()) {

@@ -91,7 +91,7 @@ func (h *history) wantsRoutineDial(interval time.Duration) bool {
 
 func (h *history) mayGetRoutineDial(interval time.Duration) bool {
 	longest := 10 * time.Minute
-	if h.Failed || h.Seed && h.last().outcome == Rejected {
+	if h.Failed || h.Seed {
 		longest = 4 * interval
 	}
 	return h.wantsRoutineDial(interval) && !h.isBackingOff(interval, longest)

@@ -222,7 +222,7 @@ func (s *Set) routineTurnLocked(routine []*entry, c Cluster) (_ *entry, rest tim
 	s.lastRoutine = time.Now()
 	s.seedsTurn = !s.seedsTurn
 	routine = slices.DeleteFunc(routine, func(e *entry) bool {
-		if e.Failed || e.Seed && e.outcome == Rejected {
+		if e.Failed || e.Seed {
 			return e.isBackingOff(c.Interval, expectedBackoff*c.Interval)
 		}
 		return e.isBackingOff(c.Interval, maxBackoff)
@@ -268,6 +268,16 @@ func (s *Set) RetryForeign() {
 			e.outcome, e.answers = Rejected, 0
 		}
 	}
+}
+
+// CountTried returns how many of addrs have been dialed.
+func (s *Set) CountTried(addrs []netip.AddrPort) (count int) {
+	for _, addr := range addrs {
+		if tried, _ := s.Result(addr); !tried.IsZero() {
+			count++
+		}
+	}
+	return count
 }
 
 // Result returns the time and the error of the latest dial of addr. The time is zero if there was none.

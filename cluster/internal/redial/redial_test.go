@@ -197,7 +197,7 @@ func TestAddressThatKeepsAnsweringReachesTheLongestBackoff(t *testing.T) {
 		}{
 			{Target{}, Rejected, 10 * time.Minute},
 			{Target{}, Joined, 10 * time.Minute},
-			{Target{Seed: true}, Joined, 10 * time.Minute},
+			{Target{Seed: true}, Joined, 40 * time.Second},
 			{Target{Seed: true}, Rejected, 40 * time.Second},
 			{Target{Failed: true}, Rejected, 40 * time.Second},
 		} {

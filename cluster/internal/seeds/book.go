@@ -168,6 +168,16 @@ func (b *Book) Failed(s Seed, err error) {
 	})
 }
 
+// LedToSelf records that s led to this node, which has peers. An earlier answer from another node still counts.
+func (b *Book) LedToSelf(s Seed) {
+	b.update(s, func(e *Entry) {
+		e.Tried, e.Err = time.Now(), ErrSelf
+		if e.HasAnswered() {
+			e.Err = nil
+		}
+	})
+}
+
 // SetRetired records whether the member at s left gracefully. The flag is cleared when s responds again.
 func (b *Book) SetRetired(s Seed, retired bool) { b.update(s, func(e *Entry) { e.Retired = retired }) }
 

@@ -5,8 +5,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math/rand/v2"
 	"net/netip"
-	"slices"
 	"strings"
 	"sync"
 
@@ -16,8 +16,10 @@ import (
 )
 
 const (
-	MaxSeeds     = 64 // seeds that one call may specify
-	maxAddresses = 32 // resolved addresses per seed
+	MaxSeeds = 64 // seeds that one call may specify
+
+	// ShortList is how many of a seed's addresses keep their order, and how many of its names are resolved at a time.
+	ShortList = 32
 )
 
 // Seed is a user-supplied address, which is resolved each time it is used.
@@ -59,9 +61,9 @@ func (s Seed) hosts(ctx context.Context, finder discover.Finder, skipped func(er
 	var malformed error
 	for _, text := range found {
 		switch host, err := ParseRemote(text, s.Port); {
-		case err == nil && len(hosts) < maxAddresses:
+		case err == nil:
 			hosts = append(hosts, host)
-		case err != nil && malformed == nil:
+		case malformed == nil:
 			malformed = fmt.Errorf("address %.100q %.100s", text, err)
 		}
 	}
@@ -75,21 +77,31 @@ func (s Seed) hosts(ctx context.Context, finder discover.Finder, skipped func(er
 }
 
 // Addresses resolves the seed. It fails only if none of its hosts has an address. It calls skipped if the seed's list
-// has malformed entries in addition to valid ones.
+// has malformed entries in addition to valid ones. The end of a long list is shuffled, so that repeated attempts that
+// run out of time do not all miss the same addresses.
 func (s Seed) Addresses(ctx context.Context, lookup Lookup, finder discover.Finder, skipped func(error)) (all []netip.AddrPort, err error) {
 	hosts, err := s.hosts(ctx, finder, skipped)
 	if err != nil {
 		return nil, err
 	}
 	ips, errs := make([][]netip.Addr, len(hosts)), make([]error, len(hosts))
+	ctx, cancel := context.WithTimeout(ctx, discover.Timeout)
+	defer cancel()
 	var wg sync.WaitGroup
+	slots := make(chan struct{}, ShortList)
 	for i, host := range hosts {
-		wg.Go(func() { ips[i], errs[i] = host.Resolve(ctx, lookup) })
+		slots <- struct{}{}
+		wg.Go(func() {
+			defer func() { <-slots }()
+			ips[i], errs[i] = host.Resolve(ctx, lookup)
+		})
 	}
 	wg.Wait()
+	seen := make(map[netip.AddrPort]bool)
 	for i, host := range hosts {
 		for _, ip := range ips[i] {
-			if addr := netip.AddrPortFrom(ip, uint16(host.Port)); len(all) < maxAddresses && !slices.Contains(all, addr) {
+			if addr := netip.AddrPortFrom(ip, uint16(host.Port)); !seen[addr] {
+				seen[addr] = true
 				all = append(all, addr)
 			}
 		}
@@ -97,5 +109,7 @@ func (s Seed) Addresses(ctx context.Context, lookup Lookup, finder discover.Find
 	if len(all) == 0 {
 		return nil, cmp.Or(errs...)
 	}
+	rest := all[min(len(all), ShortList):]
+	rand.Shuffle(len(rest), func(i, j int) { rest[i], rest[j] = rest[j], rest[i] })
 	return all, nil
 }

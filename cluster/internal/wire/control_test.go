@@ -36,9 +36,10 @@ func formats() map[string]format {
 		"port":    {port, parser(ParsePort), portHex},
 		"check":   {Check{addr, token, time.Second, ""}, parser(ParseCheck), addrHex + tokenHex + "03e8"},
 		"checked": {Checked{"a", addr, PortRefused}, parser(ParseChecked), "0161" + addrHex + "03"},
-		"query":   {Query{"a", true}, parser(ParseQuery), "000000" + strings.Repeat("00", len(Token{})) + "0000" + "00" + "0161" + "01"},
-		"view": {View{true, false, []ViewMember{{Instance{"a", 7}, addr}}, []netip.AddrPort{addr}, 2, true}, parser(ParseView),
-			"01" + "00" + "01" + "0000000000000007" + "0161" + addrHex + "01" + addrHex + "00000002" + "01"},
+		"query":   {Query{"a", true, 7, 258, ViewMember{Instance{"b", 8}, addr}}, parser(ParseQuery),
+			"000000" + strings.Repeat("00", len(Token{})) + "0000" + "00" + "0161" + "01" + "0000000000000007" + atHex + "0000000000000008" + "0162" + addrHex},
+		"view": {View{true, false, []ViewMember{{Instance{"a", 7}, addr}}, []netip.AddrPort{addr}, 2, true, 7, true, addr}, parser(ParseView),
+			"01" + "00" + "01" + "0000000000000007" + "0161" + addrHex + "01" + addrHex + "00000002" + "01" + "0000000000000007" + "01" + addrHex},
 		"departed": {Departed{"a", DepartedLeft, time.Second, addr, []byte("r"), []byte("c")}, parser(ParseDeparted),
 			"0161" + "01" + "000003e8" + addrHex + "000172" + "000163"},
 		"hello":   {Hello{2 * time.Second, []byte("r"), Level}, parser(ParseHello), "07d0" + "000172" + "02"},
@@ -63,12 +64,10 @@ func TestFormatsOfFrames(t *testing.T) {
 		if got, err := f.parse(append(b, "\x00a later field"...)); err != nil || !reflect.DeepEqual(got, f.value) {
 			t.Errorf("%s: parsed %+v, %v; want %+v", name, got, err, f.value)
 		}
-		if name == "hello" || name == "welcome" || name == "view" {
-			b = b[:len(b)-1] // the last field is optional
-		}
+		optional := map[string]int{"hello": 1, "welcome": 1, "view": 17, "query": 33}[name] // bytes that older nodes omit
 		for n := 1; n < len(b); n++ {
-			if _, err := f.parse(b[:n]); err == nil {
-				t.Errorf("%d of %d bytes of %s are accepted", n, len(b), name)
+			if _, err := f.parse(b[:n]); (err == nil) != (n == len(b)-optional) {
+				t.Errorf("%d of %d bytes of %s: got the error %v", n, len(b), name, err)
 			}
 		}
 	}
@@ -100,7 +99,7 @@ func TestAgeOfAnEntryIsOptional(t *testing.T) {
 
 // A query is sent in a FrameCheck, so it must parse as a check that requests nothing.
 func TestQueryIsAnEmptyCheck(t *testing.T) {
-	if check, err := ParseCheck(Query{"a", true}.Append(nil)); err != nil || check != (Check{}) {
+	if check, err := ParseCheck(Query{Asker: "a"}.Append(nil)); err != nil || check != (Check{}) {
 		t.Errorf("a query parsed as the check %+v, %v; want an empty check", check, err)
 	}
 	for _, check := range []Check{{}, {Key: "a~1"}} {

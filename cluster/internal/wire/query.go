@@ -14,30 +14,43 @@ const (
 	FrameDeparted = 65 // a Departed; sent View.Departed times
 )
 
-// Query is encoded as the requester's short name, and WantDeparted (1 byte).
+// Query is encoded as the requester's short name, WantDeparted (1 byte), and optionally Instance (8), Epoch (8) and
+// Holder.
 type Query struct {
 	Asker        string
 	WantDeparted bool
+
+	// Instance and Epoch are set if the requester claims its name, and asks for View.Holder.
+	Instance, Epoch uint64
+
+	// Holder is set if a running node in the requester's cluster has the responding node's name.
+	Holder ViewMember
 }
 
 // queryPrefix is an empty Check with an empty key.
 var queryPrefix = append(Check{}.Append(nil), 0)
 
 func (q Query) Append(b []byte) []byte {
-	return appendBool(appendShort(append(b, queryPrefix...), q.Asker), q.WantDeparted)
+	b = appendBool(appendShort(append(b, queryPrefix...), q.Asker), q.WantDeparted)
+	b = binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(b, q.Instance), q.Epoch)
+	return appendAddr(q.Holder.append(b), q.Holder.Addr)
 }
 
 // ParseQuery decodes the body of a FrameCheck. It fails for an ordinary Check.
 func ParseQuery(b []byte) (Query, error) {
 	rest, isQuery := bytes.CutPrefix(b, queryPrefix)
 	r := &reader{b: rest, malformed: !isQuery}
-	return result(r, Query{Asker: r.name(), WantDeparted: r.number(1) == 1})
+	q := Query{Asker: r.name(), WantDeparted: r.number(1) == 1}
+	if len(r.b) > 0 {
+		q.Instance, q.Epoch, q.Holder = r.number(8), r.number(8), ViewMember{r.instance(), r.addr()}
+	}
+	return result(r, q)
 }
 
 const MaxViewEntries = 64
 
 // View answers a Query. It is encoded as two flags (1 byte each), a count (1) and that many ViewMembers, a count (1)
-// and that many addresses, Departed (4), and an optional flag (1).
+// and that many addresses, Departed (4), and optionally IsStranded (1), Instance (8), IsNewcomer (1) and Holder.
 type View struct {
 	KnowsAsker bool             // a node with the requester's name is or was in this cluster
 	HasJoined  bool             // the responding node has joined one of its seeds, or is doing so
@@ -45,6 +58,9 @@ type View struct {
 	Seeds      []netip.AddrPort // the responding node's seeds
 	Departed   uint32           // number of FrameDeparted frames that follow
 	IsStranded bool             // the responding node expects other nodes, and has met none since it started
+	Instance   uint64           // the responding node's
+	IsNewcomer bool             // the responding node has met no other node since it started
+	Holder     netip.AddrPort   // the running node that has the name that the requester claims, if any
 }
 
 type ViewMember struct {
@@ -61,7 +77,8 @@ func (v View) Append(b []byte) []byte {
 	for _, addr := range v.Seeds {
 		b = appendAddr(b, addr)
 	}
-	return appendBool(binary.BigEndian.AppendUint32(b, v.Departed), v.IsStranded)
+	b = appendBool(binary.BigEndian.AppendUint32(b, v.Departed), v.IsStranded)
+	return appendAddr(appendBool(binary.BigEndian.AppendUint64(b, v.Instance), v.IsNewcomer), v.Holder)
 }
 
 func ParseView(b []byte) (View, error) {
@@ -79,7 +96,9 @@ func ParseView(b []byte) (View, error) {
 		v.Seeds = append(v.Seeds, r.addr())
 	}
 	v.Departed = uint32(r.number(4))
-	v.IsStranded = len(r.b) > 0 && r.number(1) == 1
+	if len(r.b) > 0 {
+		v.IsStranded, v.Instance, v.IsNewcomer, v.Holder = r.number(1) == 1, r.number(8), r.number(1) == 1, r.addr()
+	}
 	return result(r, v)
 }
 

@@ -122,6 +122,9 @@ func askSeeds(ctx context.Context, network Network, seeds []string, gap time.Dur
 		await.Sleep(ctx, time.Duration(i)*gap)
 		var addrs []netip.AddrPort
 		addrs, errs[i] = network.Resolve(ctx, seeds[i])
+		if len(addrs) > maxAddresses { // so that retries reach every address
+			rand.Shuffle(len(addrs), func(a, b int) { addrs[a], addrs[b] = addrs[b], addrs[a] })
+		}
 		inParallel(min(len(addrs), maxAddresses), func(j int) {
 			await.Sleep(ctx, time.Duration(j)*gap)
 			clock := time.Now().Unix()
@@ -141,6 +144,9 @@ func askSeeds(ctx context.Context, network Network, seeds []string, gap time.Dur
 				cancel()
 			}
 		})
+		if _, refused := errs[i].(*Refusal); errs[i] != nil && !refused && len(addrs) > maxAddresses {
+			errs[i] = fmt.Errorf("%w (tried %d of %d addresses)", errs[i], maxAddresses, len(addrs))
+		}
 	})
 	if accepted {
 		return nil

@@ -18,6 +18,7 @@ import (
 	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/testutil/simnet"
 	"github.com/parley-mesh/parley/outbox"
 	"github.com/parley-mesh/parley/pubsub"
@@ -293,9 +294,10 @@ func TestLeafHandsOverItsLastWriteAfterASlowPeriod(t *testing.T) {
 	})
 }
 
-func TestOlderLeafOfOneNameStops(t *testing.T) {
+func TestNewLeafReplacesOneThatIsShuttingDown(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		s := w.site()
+		friend.Of(s.a.Cluster).ReleaseName()
 		newer := w.leaf("a")
 		w.within(10*time.Second, "the older one stops", func() bool { return errors.Is(s.a.Cluster.Err(), cluster.ErrNameTaken) })
 		s.a.process.Kill()

@@ -139,8 +139,8 @@ func (m *machine) start() {
 	must(m.w.t, m.tryStart())
 }
 
-// tryStart starts and joins as the agent does.
-func (m *machine) tryStart() (err error) {
+// open starts the node without joining.
+func (m *machine) open() (err error) {
 	m.process = m.w.net.Start(m.addr.Addr())
 	m.process.Host().Power(true)
 	cfg := m.cfg
@@ -150,10 +150,18 @@ func (m *machine) tryStart() (err error) {
 	defer cancel()
 	if m.identity != "" {
 		cfg.Security, err = cluster.OpenSecurity(ctx, m.identity, m.invitation, cfg)
-		must(m.w.t, err)
 	}
-	m.Node, err = cluster.Start(cfg)
-	must(m.w.t, err)
+	if err == nil {
+		m.Node, err = cluster.Start(cfg)
+	}
+	return err
+}
+
+// tryStart starts and joins as the agent does.
+func (m *machine) tryStart() (err error) {
+	must(m.w.t, m.open())
+	ctx, cancel := context.WithTimeout(m.w.t.Context(), time.Minute)
+	defer cancel()
 	if len(m.join) > 0 && m.join[0] != m.addr.String() {
 		_, err = m.Join(ctx, m.join...)
 	} else {

@@ -1,0 +1,82 @@
+package cluster
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/netip"
+
+	"github.com/parley-mesh/parley/cluster/internal/mlnet"
+	"github.com/parley-mesh/parley/cluster/internal/redial"
+	"github.com/parley-mesh/parley/cluster/internal/wire"
+)
+
+// A join announces each of the two nodes to the other's cluster, which cannot be undone. A node therefore starts with
+// a query, which shows who answers at the address, and whether either node's name is in use (member_claim.go).
+
+// errLoopedBack is the error of an address that is not this node's own, but led only to this node. Unlike after a
+// plain ErrSelf, the node keeps trying, because a load balancer may lead elsewhere next time.
+var errLoopedBack = loopedBackError{}
+
+type loopedBackError struct{}
+
+func (loopedBackError) Error() string        { return errNoOtherNode.Error() }
+func (loopedBackError) Is(target error) bool { return target == ErrSelf }
+
+// errNoOtherNode replaces errLoopedBack in a seed's status, where ErrSelf would mean that no other node is expected.
+var errNoOtherNode = errors.New("has led only to this node so far")
+
+// untilOtherNode repeats one step of a join while it leads back to this node. Repeating the whole join instead could
+// fall into step with a round-robin balancer.
+func untilOtherNode(step func() error) error {
+	const tries = 8
+	for range tries {
+		if err := step(); err != errLoopedBack {
+			return err
+		}
+	}
+	return errLoopedBack
+}
+
+// screen decides whether to join at addr. t is the target that is being retried, or nil for an explicit join.
+func (j *joiner) screen(ctx context.Context, addr netip.AddrPort, t *redial.Target) (mayJoin bool, err error) {
+	n := j.node
+	mayBeForeign := t != nil && n.identity == nil && (!t.Seed || t.Name != "" || j.hasReachedMemberAt(addr))
+	isNew := n.conflicts.isNewcomer()
+	if !mayBeForeign && !isNew && (n.settings.Observer || n.isLeaf() || j.census().alive[addr]) {
+		return true, nil // no name is at stake
+	}
+	q := wire.Query{Asker: n.name}
+	if isNew {
+		q.Instance, q.Epoch = n.instance, n.Epoch()
+	}
+	var result *queryResult
+	err = untilOtherNode(func() (err error) {
+		result, err = j.query(ctx, addr, q)
+		if err == nil && result.view.Instance == n.instance {
+			return errLoopedBack
+		}
+		return err
+	})
+	switch {
+	case err != nil:
+		return false, err
+	case t != nil && t.Seed && n.record(result.key()).Alive() && n.view.hasMetPeer():
+		// A member of this cluster answered. Behind a balancer, the next connection could lead to a node that was not
+		// screened.
+		n.dialer.NoteReached(result.member, addr)
+		return false, nil
+	case mayBeForeign && j.isForeign(*t, result):
+		return false, &foreignError{name: result.member, addr: addr}
+	case result.view.Holder.IsValid():
+		return false, n.conflicts.yieldTo(result.view.Holder)
+	case result.view.IsNewcomer && !n.settings.Observer:
+		if holder := n.conflicts.findHolder(ctx, result.member, result.view.Instance); holder != nil {
+			report := wire.ViewMember{Name: holder.Name, ID: holder.Instance, Addr: holder.Addr}
+			_, _ = j.query(ctx, addr, wire.Query{Asker: n.name, Holder: report}) // on failure, the next retry reports it again
+			return false, fmt.Errorf("the node there has the name %s, which belongs to the running node at %v; rename or stop it", holder.Name, holder.Addr)
+		}
+	}
+	mlnet.Restart(ctx)
+	return true, nil
+}

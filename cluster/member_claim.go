@@ -1,0 +1,117 @@
+package cluster
+
+import (
+	"context"
+	"fmt"
+	"net/netip"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster/internal/mlnet"
+	"github.com/parley-mesh/parley/cluster/internal/roster"
+	"github.com/parley-mesh/parley/cluster/internal/wire"
+	"github.com/parley-mesh/parley/internal/net/sockerr"
+)
+
+// All nodes send to the live instance with the highest epoch, so a second node with a name would replace the first as
+// soon as it is announced. A newcomer, which is a node that has met no peer since it started, must therefore claim its
+// name in the query that precedes a join. The peer probes the name's holder, because a newcomer has no route to a leaf
+// or through a relay. If the holder answers, the newcomer stops. member_conflict.go handles two instances that both have
+// peers.
+
+// claimTime is how long a holder has to answer. It tolerates one lost SYN, and delays the restart of a node whose
+// previous instance is frozen or unreachable.
+const claimTime = 2 * time.Second
+
+func (c *conflicts) isNewcomer() bool { return !c.node.view.hasMetPeer() && !c.node.settings.Observer }
+
+// ReleaseName lets a newcomer take the name while this node is still shutting down.
+func (a nodeAPI) ReleaseName() { a.n.conflicts.isReleased.Store(true) }
+
+// answerClaim returns the address of the running node that has the asker's name, or the zero value if the name is free.
+func (c *conflicts) answerClaim(q wire.Query) netip.AddrPort {
+	n := c.node
+	asker := &roster.Record{Instance: q.Instance, Epoch: q.Epoch}
+	isJoining := n.joiner.seedJoins.Load() > 0 || n.checkJoined() != nil
+	if q.Asker == n.name && c.isNewcomer() && isJoining && n.record(n.key).Supersedes(asker) {
+		// Two newcomers that dial each other must not both stop. The asker started first, and will tell this node to.
+		return netip.AddrPort{}
+	}
+	holder := c.findHolder(n.ctx, q.Asker, q.Instance)
+	if holder == nil {
+		return netip.AddrPort{}
+	}
+	n.quiet.Warn("refused a node whose name belongs to a running node", "peer", holder.Name, "addr", holder.Addr.String())
+	return holder.Addr
+}
+
+// findHolder returns the listed instance of name if it is not the given one, answers a probe, and is not shutting down.
+func (c *conflicts) findHolder(ctx context.Context, name string, instance uint64) *roster.Record {
+	n := c.node
+	r := n.current(name)
+	if !r.Alive() || r.Instance == instance {
+		return nil
+	}
+	if r.Key == n.key && !c.isReleased.Load() || r.Key != n.key && c.answers(ctx, r) && !c.hasReleased(ctx, r) {
+		return r
+	}
+	return nil
+}
+
+func (c *conflicts) answers(ctx context.Context, r *roster.Record) bool {
+	n := c.node
+	trip, _ := n.transport.RoundTrip(r.Key)
+	n.mu.RLock()
+	if conn := n.homeServer.connOfLocked(r.Key); conn != nil {
+		trip = conn.RoundTrip()
+	}
+	n.mu.RUnlock()
+	const trips = 6 // a leaf's callback, TLS and the probe, with one to spare
+	timeout := max(claimTime, trips*trip)
+	// The caller's timeout must not make a holder look dead.
+	mlnet.ExtendDeadline(ctx, timeout+claimTime)
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	return n.transport.Ping(ctx, n.dialer.anyPath(r), r.Addr, r.Name, r.Key, timeout) == nil
+}
+
+// hasReleased asks a running instance whether it is shutting down, which its record shows only at the very end.
+func (c *conflicts) hasReleased(ctx context.Context, r *roster.Record) bool {
+	n := c.node
+	ctx, cancel := context.WithTimeout(ctx, claimTime)
+	defer cancel()
+	conn, _, err := n.dialer.openControl(ctx, n.dialer.anyPath(r), r.Addr, func() {})
+	if err != nil {
+		return sockerr.Refused(err)
+	}
+	defer conn.Close()
+	defer context.AfterFunc(ctx, conn.Close)()
+	body, _ := n.dialer.greet(ctx, conn, r.Addr, wire.FrameCheck, wire.Check{Key: r.Key}.Append(nil), wire.FrameChecked)
+	checked, _ := wire.ParseChecked(body)
+	return checked.Outcome == wire.Leaving
+}
+
+// yieldIfRunning stops this newcomer if the holder that a peer has reported is running. The peer was not asked, so its
+// word is not enough.
+func (c *conflicts) yieldIfRunning(holder wire.ViewMember) {
+	n := c.node
+	if !c.isNewcomer() || holder.Name != n.name || holder.ID == n.instance {
+		return
+	}
+	if n.transport.Ping(n.ctx, nil, holder.Addr, n.name, roster.Key(n.name, holder.ID), claimTime) == nil {
+		_ = c.yieldTo(holder.Addr)
+	}
+}
+
+// yieldTo stops this node because the node at holder has its name, and returns the reason. It does not stop a node that
+// another peer has admitted in the meantime, because the holder may already be stopping in its favor.
+func (c *conflicts) yieldTo(holder netip.AddrPort) error {
+	n := c.node
+	if !c.isNewcomer() {
+		return fmt.Errorf("another running node, at %v, has this node's name", holder)
+	}
+	err := fmt.Errorf("cluster: %w: %s belongs to the running node at %v, so this node at %s did not join; "+
+		"to replace that node, stop it first; otherwise, %s", ErrNameTaken, n.name, holder, n.Addr(), c.advice())
+	n.surrender(err)
+	n.transport.Hidden.Store(true) // no peer may discover this node while it stops
+	return err
+}
