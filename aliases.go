@@ -312,7 +312,7 @@ var (
 	ErrLeft          = cluster.ErrLeft         // the node has left the cluster
 	ErrFailed        = cluster.ErrFailed       // the node has crashed or is unreachable
 	ErrEmptyGroup    = cluster.ErrEmptyGroup   // the group has no live member
-	ErrNameTaken     = cluster.ErrNameTaken    // a newer node is running under this node's name
+	ErrNameTaken     = cluster.ErrNameTaken    // another node is running under this node's name
 	ErrNoListener    = unicast.ErrNoListener   // the peer has no handler for the topic, or no listener with that name
 	ErrBusy          = unicast.ErrBusy         // this node or the peer has reached a limit
 	ErrForbidden     = unicast.ErrForbidden    // the peer's policy does not allow the message or connection

@@ -15,8 +15,8 @@ import (
 // Run joins the cluster, calls ready, and serves until one of the following happens:
 //
 //   - ctx is done, the process receives SIGTERM or SIGINT, or [Node.Shutdown] is called. Run returns nil.
-//   - A newer node starts under the same name. The error matches [ErrNameTaken]. Do not restart in this case,
-//     or the two nodes will keep displacing each other.
+//   - Another node is running under the same name. The error matches [ErrNameTaken]. A restart fails in the same
+//     way until one of the two is stopped or renamed.
 //   - [Node.Join] or ready fails. Run returns that error.
 //
 // Before it returns, Run shuts the node down gracefully within [Config.Grace], or waits for a Shutdown that is

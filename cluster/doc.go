@@ -70,9 +70,12 @@
 //
 // Node names must be unique. Each run of a node, called an instance, has a random ID and an epoch that is
 // higher than that of the previous run. A name refers to the live instance with the highest epoch. If a node
-// crashes and restarts at a different address, it is therefore found there immediately, and no failure is
-// reported. If two running nodes have the same name, the newer one stays and the older one stops with
-// [ErrNameTaken].
+// crashes and restarts at a different address, it is therefore found there as soon as it has joined, and no failure
+// is reported.
+//
+// A node cannot join while another node with its name responds and is not shutting down. It stops with
+// [ErrNameTaken] before any member lists it. If two nodes with one name both have peers when they meet, as after a
+// partition, the one with the lower epoch stops.
 //
 // # Members and failure detection
 //

@@ -182,7 +182,16 @@ func (j *joiner) dialTargets(ctx context.Context, targets []redial.Target) {
 		defer j.beginSeedJoin()()
 	}
 	defer j.updateTargets() // refreshes the status of the seeds
-	errs := j.inBackground(ctx, len(targets), func(ctx context.Context, i int) error { return j.joinTarget(ctx, targets[i].Addr, &targets[i]) })
+	errs := j.inBackground(ctx, len(targets), func(ctx context.Context, i int) error {
+		t := &targets[i]
+		err := j.joinTarget(ctx, t.Addr, t)
+		if outcomeOf(err) == redial.Rejected && err != errLoopedBack && t.Seed && t.Name == "" && j.hasReachedMemberAt(t.Addr) {
+			// One node behind a balancer may be starting or stopping. In a large cluster, the seed would be reported as
+			// dead for a long time.
+			err = j.joinTarget(ctx, t.Addr, t)
+		}
+		return err
+	})
 	alive := j.census().alive
 	for i, err := range errs {
 		t := targets[i]

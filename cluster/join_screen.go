@@ -67,6 +67,9 @@ func (j *joiner) screen(ctx context.Context, addr netip.AddrPort, t *redial.Targ
 		n.dialer.NoteReached(result.member, addr)
 		return false, nil
 	case mayBeForeign && j.isForeign(*t, result):
+		if t.Seed && t.Name == "" && len(result.view.Seeds) == 0 {
+			return false, nil // the node is starting, and has not resolved the seeds that show where it belongs
+		}
 		return false, &foreignError{name: result.member, addr: addr}
 	case result.view.Holder.IsValid():
 		return false, n.conflicts.yieldTo(result.view.Holder)

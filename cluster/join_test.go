@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"log/slog"
 	"net"
 	"net/netip"
 	"strings"
@@ -292,4 +293,35 @@ func TestRejoinDialsNothingInCompleteCluster(t *testing.T) {
 			t.Errorf("got %d rejoin attempts, want 0", after-before)
 		}
 	})
+}
+
+func TestBlockedLoggerDoesNotBlockJoin(t *testing.T) {
+	simulated(t, func(t *testing.T) {
+		w := &seedLineBlocker{release: make(chan struct{})}
+		defer close(w.release)
+		seed := start(t, "seed")
+		n := start(t, "a", func(c *Config) { c.Logger = slog.New(slog.NewTextHandler(w, nil)) })
+		done := make(chan error, 1)
+		go func() {
+			_, err := n.Join(t.Context(), seed.Addr(), "127.0.0.1:1") // logs the second seed's failure
+			done <- err
+		}()
+		select {
+		case err := <-done:
+			must(t, err)
+		case <-time.After(time.Minute):
+			t.Error("Join waits for the logger")
+		}
+	})
+}
+
+// seedLineBlocker blocks at the line about a failed seed. Blocking earlier would leave Join waiting for the handler's
+// mutex, which stops simulated time.
+type seedLineBlocker struct{ release chan struct{} }
+
+func (w *seedLineBlocker) Write(p []byte) (int, error) {
+	if strings.Contains(string(p), "a seed did not respond") {
+		<-w.release
+	}
+	return len(p), nil
 }

@@ -11,7 +11,7 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
-// Every example exits with an error when a newer instance takes its name, and exits cleanly on SIGTERM.
+// Every example exits with an error if its name is in use, and exits cleanly on SIGTERM.
 func TestExamplesExitOnSignalAndOnNameConflict(t *testing.T) {
 	testwait.LongOnly(t)
 	t.Parallel()
@@ -30,8 +30,7 @@ func TestExamplesExitOnSignalAndOnNameConflict(t *testing.T) {
 			p.Signal(syscall.SIGTERM)
 			p.End(0)
 
-			p = ex.Run(args...)
-			ex.Parley("agent", "--name", "twin", "--bind", "127.0.0.1:0", "--join", p.Await(ready)[1])
+			p = ex.Run(append(args, "--join", ex.Run(args...).Await(ready)[1])...)
 			p.End(1)
 			p.Await("^" + words[0] + ": .*twin")
 		})

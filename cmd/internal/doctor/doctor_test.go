@@ -110,7 +110,19 @@ func fillOutbox(s *site, messages int) {
 	}
 }
 
-var namedNode3 = on(5, func(c *parley.Config) { c.Name = "node3" })
+// mergeTwins joins two clusters that each have a node3.
+func (s *site) mergeTwins(options ...option) {
+	options = append([]option{
+		on(4, func(c *parley.Config) { c.Seeds = nil }),
+		on(5, func(c *parley.Config) { c.Name, c.Seeds = "node3", []string{"127.1.0.4:7946"} }),
+	}, options...)
+	s.up(3, options...)
+	time.Sleep(time.Second)
+	s.start(4, options...)
+	s.start(5, options...)
+	_, err := s.nodes[5].Cluster.Join(s.Context(), s.nodes[1].Addr())
+	s.check(err)
+}
 
 // faults are injected one at a time. want must match the only finding, in the format of rows.
 var faults = []struct {
@@ -259,8 +271,8 @@ var faults = []struct {
 		s.up(5, on(3, func(c *parley.Config) { c.Seeds = append(c.Seeds, "127.1.0.99") }))
 		time.Sleep(10 * time.Second)
 	}, `WARN seed The seed 127.1.0.99 of node3 does not respond`},
-	{"one name twice", 0, func(s *site) { s.up(5, namedNode3) }, `FAIL name_twice .* node3 .* 127.1.0.5:7946 .* 127.1.0.3:7946`},
-	{"one identity twice", 0, func(s *site) { s.up(5, namedNode3, s.secured) }, `FAIL name_twice .* node3 .* 127.1.0.5:7946 .* 127.1.0.3:7946.* cloned.* parley ca issue NEW-NAME`},
+	{"one name twice", 0, func(s *site) { s.mergeTwins() }, `FAIL name_twice .* node3 .* 127.1.0.5:7946 .* 127.1.0.3:7946`},
+	{"one identity twice", 0, func(s *site) { s.mergeTwins(s.secured) }, `FAIL name_twice .* node3 .* 127.1.0.5:7946 .* 127.1.0.3:7946.* cloned.* parley ca issue NEW-NAME`},
 	{"no listener", 0, func(s *site) {
 		s.up(5)
 		_ = s.nodes[2].Mail.Send(s.Context(), "node4", "oders", nil)

@@ -2,15 +2,19 @@ package trust
 
 import (
 	"context"
+	"crypto/tls"
 	"crypto/x509"
 	"errors"
 	"io"
 	"log/slog"
+	"maps"
 	"net"
 	"net/netip"
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -210,4 +214,34 @@ func TestOnlyOverloadCountsAsBusy(t *testing.T) {
 			t.Errorf("want busy=%v, got %v", c.want, err)
 		}
 	}
+}
+
+// longList is a Network in which every seed has 40 addresses that refuse connections.
+type longList struct{ dialed sync.Map }
+
+func (*longList) Resolve(context.Context, string) (addrs []netip.AddrPort, _ error) {
+	for i := range byte(40) {
+		addrs = append(addrs, netip.AddrPortFrom(netip.AddrFrom4([4]byte{192, 0, 2, i + 1}), 7946))
+	}
+	return addrs, nil
+}
+
+func (l *longList) Dial(_ context.Context, to Contact) (net.Conn, error) {
+	l.dialed.Store(to.Addr, nil)
+	return nil, errors.New("the seed is down")
+}
+
+func TestEnrollmentRetriesReachEveryAddress(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var network longList
+		for range 300 {
+			err := askSeeds(t.Context(), &network, []string{"nodes.example"}, seedGap, new(tls.Config), nil)
+			if !errors.Is(err, ErrNoSeed) || !strings.Contains(err.Error(), "tried 4 of 40 addresses") {
+				t.Fatalf("got %v, want ErrNoSeed with the number of addresses", err)
+			}
+		}
+		if count := len(maps.Collect(network.dialed.Range)); count != 40 {
+			t.Errorf("dialed %d addresses, want all 40", count)
+		}
+	})
 }
