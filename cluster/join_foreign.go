@@ -252,11 +252,11 @@ func (j *joiner) answerQuery(conn *control.Conn, q wire.Query) error {
 	n := j.node
 	isJoining := j.isJoining()
 	view := wire.View{HasJoined: j.hasJoinedSeed() || isJoining, Seeds: pick(j.seedAddresses(), wire.MaxViewEntries)}
-	n.conflicts.yieldIfRunning(q.Holder)
+	j.yieldIfRunning(q.Holder)
 	if q.Instance != 0 {
-		view.Holder = n.conflicts.answerClaim(q)
+		view.Holder = j.answerClaim(q)
 	}
-	view.Instance, view.IsNewcomer = n.instance, n.conflicts.isNewcomer()
+	view.Instance, view.IsNewcomer = n.instance, j.isNewcomer()
 	members := n.gossipers()
 	slices.SortFunc(members, func(a, b *roster.Record) int { return cmp.Compare(a.Name, b.Name) })
 	for _, r := range members {

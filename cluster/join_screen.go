@@ -12,7 +12,7 @@ import (
 )
 
 // A join announces each of the two nodes to the other's cluster, which cannot be undone. A node therefore starts with
-// a query, which shows who answers at the address, and whether either node's name is in use (member_claim.go).
+// a query, which shows who answers at the address, and whether either node's name is in use (join_claim.go).
 
 // errLoopedBack is the error of an address that is not this node's own, but led only to this node. Unlike after a
 // plain ErrSelf, the node keeps trying, because a load balancer may lead elsewhere next time.
@@ -42,7 +42,7 @@ func untilOtherNode(step func() error) error {
 func (j *joiner) screen(ctx context.Context, addr netip.AddrPort, t *redial.Target) (mayJoin bool, err error) {
 	n := j.node
 	mayBeForeign := t != nil && n.identity == nil && (!t.Seed || t.Name != "" || j.hasReachedMemberAt(addr))
-	isNew := n.conflicts.isNewcomer()
+	isNew := j.isNewcomer()
 	if !mayBeForeign && !isNew && (n.settings.Observer || n.isLeaf() || j.census().alive[addr]) {
 		return true, nil // no name is at stake
 	}
@@ -72,9 +72,9 @@ func (j *joiner) screen(ctx context.Context, addr netip.AddrPort, t *redial.Targ
 		}
 		return false, &foreignError{name: result.member, addr: addr}
 	case result.view.Holder.IsValid():
-		return false, n.conflicts.yieldTo(result.view.Holder)
+		return false, j.yieldTo(result.view.Holder)
 	case result.view.IsNewcomer && !n.settings.Observer:
-		if holder := n.conflicts.findHolder(ctx, result.member, result.view.Instance); holder != nil {
+		if holder := j.findHolder(ctx, result.member, result.view.Instance); holder != nil {
 			report := wire.ViewMember{Name: holder.Name, ID: holder.Instance, Addr: holder.Addr}
 			_, _ = j.query(ctx, addr, wire.Query{Asker: n.name, Holder: report}) // on failure, the next retry reports it again
 			return false, fmt.Errorf("the node there has the name %s, which belongs to the running node at %v; rename or stop it", holder.Name, holder.Addr)

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"sync/atomic"
 
 	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/codec"
@@ -22,15 +21,13 @@ import (
 // Such an instance may be a duplicate that is running by mistake, in which case the lower-ranked one must stop. It
 // may also be an earlier instance of this node whose crash has not been detected yet. Gossip cannot distinguish the
 // two, so a liveness check decides. A duplicate gets this far only if it had peers before the two met, as after a
-// partition; member_claim.go refuses a newcomer earlier.
+// partition; join_claim.go refuses a newcomer earlier.
 type conflicts struct {
 	node *Node
 	seen await.Notifier // notified when another instance with this node's name appears
 	// highest is the highest-ranked signed record of another instance that has outranked this node. That instance may
 	// have left since. Node.mu guards the field.
 	highest *roster.Record
-
-	isReleased atomic.Bool // this node is shutting down, so a newcomer may take its name
 
 	resolving chan struct{}     // a lock for the fields below, held during checks
 	resolved  map[string]uint64 // the epoch that each instance had when it was checked

@@ -39,7 +39,7 @@ import (
 //
 // It is safe to call Leave more than once, or after Close.
 func (n *Node) Leave(ctx context.Context) error {
-	n.conflicts.isReleased.Store(true)
+	n.joiner.isReleased.Store(true)
 	goodbyeTime := n.goodbyeTime(ctx)
 	reserve := goodbyeTime + n.settings.gossipInterval()
 	n.drainBroadcasts(ctx, reserve)

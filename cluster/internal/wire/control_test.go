@@ -64,9 +64,9 @@ func TestFormatsOfFrames(t *testing.T) {
 		if got, err := f.parse(append(b, "\x00a later field"...)); err != nil || !reflect.DeepEqual(got, f.value) {
 			t.Errorf("%s: parsed %+v, %v; want %+v", name, got, err, f.value)
 		}
-		optional := map[string]int{"hello": 1, "welcome": 1, "view": 17, "query": 33}[name] // bytes that older nodes omit
+		optional := map[string][]int{"hello": {1}, "welcome": {1}, "view": {16, 17}, "query": {33}}[name] // bytes that may be omitted
 		for n := 1; n < len(b); n++ {
-			if _, err := f.parse(b[:n]); (err == nil) != (n == len(b)-optional) {
+			if _, err := f.parse(b[:n]); (err == nil) != slices.Contains(optional, len(b)-n) {
 				t.Errorf("%d of %d bytes of %s: got the error %v", n, len(b), name, err)
 			}
 		}

@@ -96,8 +96,9 @@ func ParseView(b []byte) (View, error) {
 		v.Seeds = append(v.Seeds, r.addr())
 	}
 	v.Departed = uint32(r.number(4))
+	v.IsStranded = len(r.b) > 0 && r.number(1) == 1
 	if len(r.b) > 0 {
-		v.IsStranded, v.Instance, v.IsNewcomer, v.Holder = r.number(1) == 1, r.number(8), r.number(1) == 1, r.addr()
+		v.Instance, v.IsNewcomer, v.Holder = r.number(8), r.number(1) == 1, r.addr()
 	}
 	return result(r, v)
 }

@@ -22,21 +22,21 @@ import (
 // previous instance is frozen or unreachable.
 const claimTime = 2 * time.Second
 
-func (c *conflicts) isNewcomer() bool { return !c.node.view.hasMetPeer() && !c.node.settings.Observer }
+func (j *joiner) isNewcomer() bool { return !j.node.view.hasMetPeer() && !j.node.settings.Observer }
 
 // ReleaseName lets a newcomer take the name while this node is still shutting down.
-func (a nodeAPI) ReleaseName() { a.n.conflicts.isReleased.Store(true) }
+func (a nodeAPI) ReleaseName() { a.n.joiner.isReleased.Store(true) }
 
 // answerClaim returns the address of the running node that has the asker's name, or the zero value if the name is free.
-func (c *conflicts) answerClaim(q wire.Query) netip.AddrPort {
-	n := c.node
+func (j *joiner) answerClaim(q wire.Query) netip.AddrPort {
+	n := j.node
 	asker := &roster.Record{Instance: q.Instance, Epoch: q.Epoch}
-	isJoining := n.joiner.seedJoins.Load() > 0 || n.checkJoined() != nil
-	if q.Asker == n.name && c.isNewcomer() && isJoining && n.record(n.key).Supersedes(asker) {
+	isJoining := j.seedJoins.Load() > 0 || n.checkJoined() != nil
+	if q.Asker == n.name && j.isNewcomer() && isJoining && n.record(n.key).Supersedes(asker) {
 		// Two newcomers that dial each other must not both stop. The asker started first, and will tell this node to.
 		return netip.AddrPort{}
 	}
-	holder := c.findHolder(n.ctx, q.Asker, q.Instance)
+	holder := j.findHolder(n.ctx, q.Asker, q.Instance)
 	if holder == nil {
 		return netip.AddrPort{}
 	}
@@ -45,24 +45,24 @@ func (c *conflicts) answerClaim(q wire.Query) netip.AddrPort {
 }
 
 // findHolder returns the listed instance of name if it is not the given one, answers a probe, and is not shutting down.
-func (c *conflicts) findHolder(ctx context.Context, name string, instance uint64) *roster.Record {
-	n := c.node
+func (j *joiner) findHolder(ctx context.Context, name string, instance uint64) *roster.Record {
+	n := j.node
 	r := n.current(name)
 	if !r.Alive() || r.Instance == instance {
 		return nil
 	}
-	if r.Key == n.key && !c.isReleased.Load() || r.Key != n.key && c.answers(ctx, r) && !c.hasReleased(ctx, r) {
-		return r
+	if r.Key == n.key && j.isReleased.Load() || r.Key != n.key && (!j.answers(ctx, r) || j.hasReleased(ctx, r)) {
+		return nil
 	}
-	return nil
+	return r
 }
 
-func (c *conflicts) answers(ctx context.Context, r *roster.Record) bool {
-	n := c.node
+func (j *joiner) answers(ctx context.Context, r *roster.Record) bool {
+	n := j.node
 	trip, _ := n.transport.RoundTrip(r.Key)
 	n.mu.RLock()
-	if conn := n.homeServer.connOfLocked(r.Key); conn != nil {
-		trip = conn.RoundTrip()
+	if conns := n.dialer.controlConnsToLocked(r); r.Leaf && len(conns) > 0 {
+		trip = conns[0].RoundTrip()
 	}
 	n.mu.RUnlock()
 	const trips = 6 // a leaf's callback, TLS and the probe, with one to spare
@@ -75,8 +75,8 @@ func (c *conflicts) answers(ctx context.Context, r *roster.Record) bool {
 }
 
 // hasReleased asks a running instance whether it is shutting down, which its record shows only at the very end.
-func (c *conflicts) hasReleased(ctx context.Context, r *roster.Record) bool {
-	n := c.node
+func (j *joiner) hasReleased(ctx context.Context, r *roster.Record) bool {
+	n := j.node
 	ctx, cancel := context.WithTimeout(ctx, claimTime)
 	defer cancel()
 	conn, _, err := n.dialer.openControl(ctx, n.dialer.anyPath(r), r.Addr, func() {})
@@ -92,25 +92,25 @@ func (c *conflicts) hasReleased(ctx context.Context, r *roster.Record) bool {
 
 // yieldIfRunning stops this newcomer if the holder that a peer has reported is running. The peer was not asked, so its
 // word is not enough.
-func (c *conflicts) yieldIfRunning(holder wire.ViewMember) {
-	n := c.node
-	if !c.isNewcomer() || holder.Name != n.name || holder.ID == n.instance {
+func (j *joiner) yieldIfRunning(holder wire.ViewMember) {
+	n := j.node
+	if !j.isNewcomer() || holder.Name != n.name || holder.ID == n.instance {
 		return
 	}
 	if n.transport.Ping(n.ctx, nil, holder.Addr, n.name, roster.Key(n.name, holder.ID), claimTime) == nil {
-		_ = c.yieldTo(holder.Addr)
+		_ = j.yieldTo(holder.Addr)
 	}
 }
 
 // yieldTo stops this node because the node at holder has its name, and returns the reason. It does not stop a node that
 // another peer has admitted in the meantime, because the holder may already be stopping in its favor.
-func (c *conflicts) yieldTo(holder netip.AddrPort) error {
-	n := c.node
-	if !c.isNewcomer() {
+func (j *joiner) yieldTo(holder netip.AddrPort) error {
+	n := j.node
+	if !j.isNewcomer() {
 		return fmt.Errorf("another running node, at %v, has this node's name", holder)
 	}
 	err := fmt.Errorf("cluster: %w: %s belongs to the running node at %v, so this node at %s did not join; "+
-		"to replace that node, stop it first; otherwise, %s", ErrNameTaken, n.name, holder, n.Addr(), c.advice())
+		"to replace that node, stop it first; otherwise, %s", ErrNameTaken, n.name, holder, n.Addr(), n.conflicts.advice())
 	n.surrender(err)
 	n.transport.Hidden.Store(true) // no peer may discover this node while it stops
 	return err
