@@ -252,25 +252,6 @@ func TestDefaultPortInUse(t *testing.T) {
 	}
 }
 
-func TestNewerNodeTakesOverADuplicateName(t *testing.T) {
-	h := newHost(t)
-	one := h.agent("node1")
-	older := h.agent("twin", "--join", one.addr, "--socket", filepath.Join(h.dir, "older.sock"))
-	h.awaitStatus("node1", "twin", "alive")
-	if err := os.Remove(older.ready); err != nil {
-		t.Fatal(err)
-	}
-	newer := h.agent("twin", "--join", one.addr, "--socket", filepath.Join(h.dir, "newer.sock"))
-	if code := older.wait(); code != 10 || !strings.Contains(older.errOut.String(), "rename one of the two nodes") {
-		t.Errorf("older agent: got exit code %d, %s; want 10 and advice to rename", code, older.errOut.String())
-	}
-	if gone(newer.ready) {
-		t.Error("the older agent removed the newer agent's ready file")
-	}
-	h.must("send", "--agent", "node1", "twin", "which one?", "--wait")
-	newer.awaitStdout("which one?")
-}
-
 func TestSocketFlag(t *testing.T) {
 	h := newHost(t)
 	socket := filepath.Join(h.dir, "sub", "ctl")

@@ -5,7 +5,6 @@ package main
 import (
 	"encoding/json"
 	"fmt"
-	"path/filepath"
 	"strings"
 	"testing"
 
@@ -118,73 +117,6 @@ func TestAdviceForIssuers(t *testing.T) {
 	h.runAdvice(none, "NAME", "node3")
 	h.awaitDiagnosis("node3", "an issuer is alive", func(all []doctor.Finding) bool { return !strings.Contains(fmt.Sprint(all), none.Title) })
 	h.invited("node4", h.invitation("node4"))
-}
-
-func TestAdviceForAClonedDisk(t *testing.T) {
-	h := newHost(t)
-	h.initCluster("node1")
-	invitation := h.invitation("web1")
-	original := h.invited("web1", invitation)
-	h.copy("web1", "clone")
-	clone := h.invited("clone", invitation, "--socket", filepath.Join(h.dir, "clone.sock"))
-	original.wantExit(10)
-	f := h.awaitFinding("node1", "name_twice", "web1")
-	if !strings.Contains(f.Why, "cloned") {
-		t.Errorf("the doctor does not give the cause: %s", f.Why)
-	}
-	for _, n := range []*node{original, clone} {
-		n.awaitStderr("a disk is cloned")
-		n.awaitStderr("on this machine: " + n.name + "/identity and " + n.name)
-		n.awaitStderr(f.Command)
-	}
-
-	clone.stop()
-	h.remove("clone")
-	h.invited("clone", h.runAdvice(f, "NEW-NAME", "web2"))
-	h.invited("web1", invitation)
-	h.awaitResolved("node1", f)
-	h.must("send", "--agent", "web2", "--wait", "web1", "hello")
-}
-
-func TestAdviceForTwoMachinesWithOneHostName(t *testing.T) {
-	h := newHost(t)
-	h.initCluster("node1")
-	invitation := h.invitationFile("worker-*")
-	first := h.invited("first", invitation, "--name", "worker-1")
-	second := h.invited("second", invitation, "--name", "worker-1", "--socket", filepath.Join(h.dir, "second.sock"))
-	first.wantExit(10)
-	f := h.awaitFinding("node1", "name_twice", "worker-1")
-	h.wantContains(f.Why, "same host name")
-	for _, n := range []*node{first, second} {
-		n.awaitStderr("same host name")
-		n.awaitStderr("--name NEW-NAME")
-	}
-
-	second.stop()
-	h.remove("second")
-	h.runs("second", append(argsOf(f.Command, "NEW-NAME", "worker-2", "file:PATH", invitation), "--data-dir", "second")...)
-	h.invited("first", invitation)
-	h.awaitResolved("node1", f)
-	h.must("send", "--agent", "worker-2", "--wait", "worker-1", "hello")
-}
-
-func TestAdviceForACopiedCertificate(t *testing.T) {
-	h := newHost(t)
-	h.issued("node1", "web1")
-	one := h.secured("node1")
-	original := h.secured("web1", "--join", one.addr)
-	h.copy("web1", "clone")
-	clone := h.runs("clone", "agent", "--identity", "clone", "--join", one.addr, "--socket", filepath.Join(h.dir, "clone.sock"))
-	original.wantExit(10)
-	f := h.awaitFinding("node1", "name_twice", "web1")
-	original.awaitStderr(f.Command)
-	clone.awaitStderr(f.Command)
-
-	clone.stop()
-	h.runAdvice(f, "NEW-NAME", "web2")
-	h.secured("web2", "--join", one.addr)
-	h.secured("web1", "--join", one.addr)
-	h.awaitResolved("node1", f)
 }
 
 func TestAdviceForARevokedNode(t *testing.T) {

@@ -61,8 +61,8 @@ in which it shuts the agent down: the agent has no configuration file, identity 
 --http-token-file to reload, or it runs in a terminal without handlers. Under nohup, SIGHUP
 never shuts the agent down.
 
-Exit code 10 means that another node took over the agent's name. Do not restart the agent
-in that case, or the two nodes will keep displacing each other.`,
+Exit code 10 means that another node is running under the agent's name. Stop or rename
+one of the two.`,
 		Examples: `
 $ parley agent --name node1 &
 $ parley agent --name node2 --join 127.0.0.1:7946 &
