@@ -13,8 +13,8 @@ import (
 	"github.com/parley-mesh/parley/internal/limit/ratelog"
 )
 
-// logQueueSize is how many lines can be queued for Config.Logger. Further lines are dropped and counted.
-const logQueueSize = 4096
+// logQueueSize is how many bytes can be queued for Config.Logger. Further lines are dropped and counted.
+const logQueueSize = 4 << 20
 
 // logInterval is the minimum time between two warnings of the same kind. Suppressed warnings are counted.
 const logInterval = 10 * time.Second
@@ -30,7 +30,7 @@ type logs struct {
 	memberLog *ratelog.Log // rate-limited per member
 	rejoinLog *ratelog.Log // rate-limited per address or seed
 	adapter   *logAdapter
-	logQueue  *ratelog.Queue // the queue behind all the loggers above; its To field is Config.Logger, which may block
+	logQueue  *ratelog.Queue // the queue behind all the loggers above
 }
 
 func newLogs(queue *ratelog.Queue) logs {

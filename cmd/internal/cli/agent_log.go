@@ -3,6 +3,7 @@ package cli
 import (
 	"context"
 	"fmt"
+	"io"
 	"log/slog"
 	"maps"
 	"net"
@@ -22,23 +23,31 @@ const insecureText = "anyone who can reach this node can read its messages and c
 
 func (o *agentOptions) logsJSON() bool { return o.logFormat == "json" }
 
-// agentLog returns the agent's logger. With --log-format json, all further
-// lines on standard error become log records, whatever the log level.
-func (o *agentOptions) agentLog(c *command.Invocation, level *slog.LevelVar) (log *slog.Logger, err error) {
-	opts := &slog.HandlerOptions{Level: level}
-	switch format := o.logFormat; format {
-	case "text":
-		log = slog.New(slog.NewTextHandler(redact.Writer(c.Stderr), opts))
-	case "json":
-		log = slog.New(slog.NewJSONHandler(redact.Writer(c.Stderr), opts))
-		c.Stderr = recordWriter{log.Handler(), slog.LevelInfo}
-		c.ErrorLog = recordWriter{log.Handler(), slog.LevelError}
-	default:
-		return nil, usage("--log-format is %s; use text or json", quote(format))
+// agentLog returns the agent's logger, and puts one queue under the logger and all further output on standard error.
+// With --log-format json, that output becomes log records, whatever the log level.
+func (o *agentOptions) agentLog(c *command.Invocation, level *slog.LevelVar) (*slog.Logger, error) {
+	if o.logFormat != "text" && !o.logsJSON() {
+		return nil, usage("--log-format is %s; use text or json", quote(o.logFormat))
+	}
+	stderr := c.Stderr
+	queue := c.QueueLog(&c.Stderr, o.logHandler(stderr, slog.LevelInfo))
+	log := queue.Format(stderr, func(w io.Writer) slog.Handler { return o.logHandler(w, level) })
+	if o.logsJSON() {
+		notices := o.logHandler(c.Stderr, slog.LevelInfo)
+		c.Stderr = recordWriter{notices, slog.LevelInfo}
+		c.ErrorLog = recordWriter{notices, slog.LevelError}
 	}
 	initial, err := parseLogLevel(o.logLevel)
 	level.Set(initial)
 	return log, err
+}
+
+func (o *agentOptions) logHandler(w io.Writer, level slog.Leveler) slog.Handler {
+	opts := &slog.HandlerOptions{Level: level}
+	if o.logsJSON() {
+		return slog.NewJSONHandler(redact.Writer(w), opts)
+	}
+	return slog.NewTextHandler(redact.Writer(w), opts)
 }
 
 func parseLogLevel(text string) (level slog.Level, err error) {

@@ -22,6 +22,7 @@ type Streams struct {
 // interrupt.
 func Run(ctx context.Context, args []string, std Streams) int {
 	console := &command.Console{Stdin: std.Stdin, Stdout: std.Stdout, Stderr: std.Stderr, LookupEnv: os.LookupEnv}
+	defer console.CloseLogs()
 	err := newProgram().Run(ctx, console, args)
 	code := report(console, err)
 	reportJSON(console, err, code)

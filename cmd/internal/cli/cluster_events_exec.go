@@ -3,6 +3,7 @@ package cli
 import (
 	"cmp"
 	"context"
+	"log/slog"
 	"path/filepath"
 	"strings"
 	"time"
@@ -25,6 +26,7 @@ func (o *eventsOptions) runCommand(ctx context.Context, c *command.Invocation) e
 	if o.runTimeout < 0 {
 		return usage("--timeout is %v; use a duration such as 30s, or 0 for no limit", o.runTimeout)
 	}
+	c.QueueLog(&c.Stderr, slog.NewTextHandler(c.Stderr, nil))
 	return command.Interruptible(ctx, func(ctx context.Context) error {
 		if err := shell.Check(ctx, o.exec); err != nil {
 			return usage("--exec: %v", err)

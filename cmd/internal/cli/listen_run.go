@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"log/slog"
 	"os"
 	"os/signal"
 	"path/filepath"
@@ -62,10 +63,14 @@ func (o *followOptions) follow(ctx context.Context, c *command.Invocation, spec 
 	if err != nil {
 		return err
 	}
+	c.QueueLog(&c.Stderr, slog.NewTextHandler(c.Stderr, nil))
 	var flush func() error
 	if spec.Line == "" {
 		c.BufferOutput()
 		flush = c.Flush
+	} else {
+		// The command handles the messages, so standard output is only a log of them.
+		c.QueueLog(&c.Stdout, slog.NewTextHandler(c.Stderr, nil))
 	}
 	spec.Limit, spec.AnswerTimeout = o.count, o.grace
 	return command.Interruptible(ctx, func(ctx context.Context) error {

@@ -1,124 +1,158 @@
 package ratelog
 
 import (
-	"context"
 	"log/slog"
 	"sync"
 	"sync/atomic"
 	"time"
 )
 
-const drainTime = 5 * time.Second
+const (
+	stallTime = time.Second     // a log that takes this long for one line counts as blocked
+	drainTime = 5 * time.Second // limits Flush if the log is slow but not blocked
 
-// Queue passes log lines to the user's handler on a separate goroutine. It is for lines that are logged under a lock,
-// where a handler that blocks or calls Parley would stall the node.
+	lineOverhead = 128 // bytes that a queued line occupies in addition to its text
+)
+
+// Queue writes log lines in order on a separate goroutine, so that a log that blocks, or a handler that calls Parley,
+// does not stall the caller. When the queue is full, it drops further lines, and logs their number once the log has
+// caught up.
 type Queue struct {
-	To      *slog.Logger
+	To *slog.Logger // the logger that was passed to NewQueue, which may block
+	*backlog
+	borrowed bool // the backlog belongs to the Queue behind To
+}
+
+type backlog struct {
 	Dropped atomic.Uint64 // lines dropped because the queue was full or closed
 
-	mu     sync.Mutex
-	closed bool
-	lines  chan func()
-	done   chan struct{}
+	limit    int
+	report   *slog.Logger
+	reported uint64 // used only by run
+
+	mu       sync.Mutex
+	closed   bool
+	lines    []line
+	size     int           // bytes of lines, and of the line that is being written
+	idle     chan struct{} // closed when run exits; nil if it is not running
+	began    time.Time     // when run started
+	advanced time.Time     // when run began its current write
 }
 
-// NewQueue starts a queue with capacity for size lines. The caller must call Close.
-func NewQueue(to *slog.Logger, size int) *Queue {
-	q := &Queue{To: to, lines: make(chan func(), size), done: make(chan struct{})}
-	go q.run()
-	return q
+type line struct {
+	size  int
+	write func()
 }
 
-// Logger returns a logger that never blocks. Only its With and WithGroup methods call the user's handler directly.
-func (q *Queue) Logger() *slog.Logger { return slog.New(q.handler(q.To.Handler())) }
-
-func (q *Queue) run() {
-	defer close(q.done)
-	var reported uint64
-	for write := range q.lines {
-		write()
-		if dropped := q.Dropped.Load(); dropped > reported && len(q.lines) == 0 {
-			q.To.Warn("log lines dropped: the logger is too slow, or the node has stopped", "lines", dropped-reported)
-			reported = dropped
-		}
+// NewQueue returns a queue with capacity for limit bytes. If to already writes to a queue, the result shares that queue
+// and its count, so that the lines of all components stay in order. The caller must call Close.
+func NewQueue(to *slog.Logger, limit int) *Queue {
+	if shared := backlogOf(to); shared != nil {
+		return &Queue{To: to, backlog: shared, borrowed: true}
 	}
+	return &Queue{To: to, backlog: &backlog{limit: limit, report: to}}
 }
 
-func (q *Queue) put(write func()) bool {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	if q.closed || len(q.lines) == cap(q.lines) {
-		return false
-	}
-	q.lines <- write
-	return true
-}
-
-// Close waits until the queued lines are written, for five seconds at most. It may be called more than once.
-func (q *Queue) Close() {
-	q.mu.Lock()
-	if !q.closed {
-		q.closed = true
-		close(q.lines)
-	}
-	q.mu.Unlock()
-	select {
-	case <-q.done:
-	case <-time.After(drainTime):
-	}
-}
-
-// queuedHandler defers both Enabled and Handle to the queue's goroutine, because either may block. It caches the lowest
-// enabled level. Lines below that level are queued only one at a time, which detects a level change without filling the
-// queue.
-type queuedHandler struct {
-	to     slog.Handler
-	queue  *Queue
-	least  atomic.Int64 // lowest level that was enabled at the last line; initially Debug
-	trying atomic.Bool  // a line below least is queued
-}
-
-func (q *Queue) handler(to slog.Handler) *queuedHandler {
-	h := &queuedHandler{to: to, queue: q}
-	h.least.Store(int64(slog.LevelDebug))
-	return h
-}
-
-func (h *queuedHandler) Enabled(_ context.Context, level slog.Level) bool {
-	return int64(level) >= h.least.Load() || !h.trying.Load()
-}
-
-func (h *queuedHandler) Handle(ctx context.Context, r slog.Record) error {
-	r = r.Clone()
-	if int64(r.Level) >= h.least.Load() {
-		if !h.queue.put(func() { h.write(ctx, r) }) {
-			h.queue.Dropped.Add(1)
-		}
-	} else if !h.trying.Swap(true) && !h.queue.put(func() { h.write(ctx, r); h.trying.Store(false) }) {
-		h.trying.Store(false)
+func backlogOf(log *slog.Logger) *backlog {
+	switch h := log.Handler().(type) {
+	case *queuedHandler:
+		return h.queue
+	case formattingHandler:
+		return h.queue
 	}
 	return nil
 }
 
-func (h *queuedHandler) write(ctx context.Context, r slog.Record) {
-	h.learnLevel(ctx)
-	if h.to.Enabled(ctx, r.Level) {
-		_ = h.to.Handle(ctx, r)
+// Logger returns a logger for q.To that never blocks.
+func (q *Queue) Logger() *slog.Logger { return q.Wrap(q.To) }
+
+// Wrap returns a logger for to that never blocks. Only its With and WithGroup methods call the user's handler directly.
+// The arguments of a line are formatted later, so the caller must not modify them.
+func (q *Queue) Wrap(to *slog.Logger) *slog.Logger {
+	if backlogOf(to) != nil {
+		return to
+	}
+	return slog.New(q.handler(to.Handler()))
+}
+
+func (q *backlog) put(size int, write func()) bool {
+	size += lineOverhead
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if q.closed || q.size > 0 && q.size+size > q.limit { // an empty queue accepts a line of any size
+		return false
+	}
+	q.lines = append(q.lines, line{size, write})
+	q.size += size
+	if q.idle == nil {
+		q.idle = make(chan struct{})
+		q.began, q.advanced = time.Now(), time.Now()
+		go q.run() // Flush waits for it
+	}
+	return true
+}
+
+func (q *backlog) run() {
+	for l := q.next(0); l.write != nil; l = q.next(l.size) {
+		l.write()
 	}
 }
 
-func (h *queuedHandler) learnLevel(ctx context.Context) {
-	least := slog.LevelDebug
-	for least <= slog.LevelError && !h.to.Enabled(ctx, least) {
-		least += slog.LevelInfo - slog.LevelDebug
+// next releases the bytes of the line that was just written, and returns the following line. If there is none, it marks
+// the queue as idle and returns the zero line.
+func (q *backlog) next(written int) (l line) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.size -= written
+	q.advanced = time.Now()
+	switch dropped := q.Dropped.Load() - q.reported; {
+	case len(q.lines) > 0:
+		l, q.lines[0] = q.lines[0], line{}
+		q.lines = q.lines[1:]
+	case dropped > 0:
+		q.reported += dropped
+		l.write = func() {
+			q.report.Warn("log lines dropped: the logger is too slow, or the node has stopped", "lines", dropped)
+		}
+	default:
+		close(q.idle)
+		q.idle, q.lines = nil, nil
 	}
-	h.least.Store(int64(least))
+	return l
 }
 
-func (h *queuedHandler) WithAttrs(attrs []slog.Attr) slog.Handler {
-	return h.queue.handler(h.to.WithAttrs(attrs))
+// Flush waits until the queued lines are written, for five seconds at most. It gives up once the log has been blocked
+// for a second, which may already be the case.
+func (q *Queue) Flush() {
+	deadline := time.Now().Add(drainTime)
+	q.await(func() time.Duration { return min(time.Until(deadline), stallTime-time.Since(q.advanced)) })
 }
 
-func (h *queuedHandler) WithGroup(name string) slog.Handler {
-	return h.queue.handler(h.to.WithGroup(name))
+// await waits until the queue is idle or timeLeft, which runs with q.mu held, returns no more time.
+func (q *backlog) await(timeLeft func() time.Duration) {
+	for {
+		q.mu.Lock()
+		idle, left := q.idle, timeLeft()
+		q.mu.Unlock()
+		if idle == nil || left <= 0 {
+			return
+		}
+		select {
+		case <-idle:
+			return
+		case <-time.After(left):
+		}
+	}
+}
+
+// Close flushes the queue, and makes it drop later lines. It leaves a shared queue to its owner. It may be called more
+// than once.
+func (q *Queue) Close() {
+	if q.borrowed {
+		return
+	}
+	q.mu.Lock()
+	q.closed = true
+	q.mu.Unlock()
+	q.Flush()
 }

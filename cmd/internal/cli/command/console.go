@@ -6,10 +6,13 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"log/slog"
 	"os"
+	"slices"
 	"sync/atomic"
 
 	"github.com/parley-mesh/parley/cmd/internal/cli/terminal"
+	"github.com/parley-mesh/parley/internal/limit/ratelog"
 	"github.com/parley-mesh/parley/internal/text/display"
 )
 
@@ -26,6 +29,29 @@ type Console struct {
 
 	buffer   *bufio.Writer // buffers Stdout after BufferOutput
 	terminal bool          // whether Stdout is a terminal; set with buffer
+
+	queues []*ratelog.Queue
+}
+
+// logQueueSize is how many bytes can wait for a log that is not being read. It has room for all that one handler may
+// log in a burst.
+const logQueueSize = 16 << 20
+
+// QueueLog replaces stream, which is c.Stderr or c.Stdout, with a writer that does not block. It is for commands that
+// serve other nodes, whose work must not depend on the reader of their log. Lines that the queue drops are reported to
+// report.
+func (c *Console) QueueLog(stream *io.Writer, report slog.Handler) *ratelog.Queue {
+	queue := ratelog.NewQueue(slog.New(report), logQueueSize)
+	c.queues = append(c.queues, queue)
+	*stream = queue.Writer(*stream)
+	return queue
+}
+
+// CloseLogs waits a limited time for the output that QueueLog has queued.
+func (c *Console) CloseLogs() {
+	for _, queue := range slices.Backward(c.queues) { // a queue may report to an earlier one
+		queue.Close()
+	}
 }
 
 // BufferOutput makes the Print methods buffer their output until Flush or until the buffer is full. They are then no
