@@ -34,9 +34,8 @@ ENV XDG_RUNTIME_DIR=/run \
 USER 65532:65532
 # TCP carries all traffic. Gossip uses UDP if the network allows it.
 EXPOSE 7946/tcp 7946/udp
-# Healthy means ready: the agent has joined, or has tried every seed once. --ready exits
-# with 0 or 1 only; Docker reserves 2.
-HEALTHCHECK --interval=5s --timeout=3s --start-period=10s --retries=3 CMD ["parley", "info", "--ready", "--handlers"]
+# Healthy means ready, as on /readyz. --ready exits with 0 or 1 only; Docker reserves 2.
+HEALTHCHECK --interval=5s --timeout=3s --start-period=10s --retries=3 CMD ["parley", "info", "--ready"]
 # SIGTERM starts a graceful shutdown, so other nodes list this one as left instead of failed.
 STOPSIGNAL SIGTERM
 # As PID 1, parley reaps the processes that handlers leave behind, so the container needs no init.

@@ -27,13 +27,22 @@ func (a *Agent) CheckLive(ctx context.Context) error {
 	return err
 }
 
-// checkReady is the readiness test of /readyz and "parley info --ready". It returns an error if the agent should not
-// be given work. If handlers is set, every configured handler must also have started once.
+// checkReady is the readiness test of /readyz, "parley info --ready", systemd and the ready file. It returns an error
+// if the agent should not be given work. Every configured handler must have started once, unless handlers is false.
+// That weaker test is for clients that wait for the agent, because such a client may itself be a starting handler.
 //
 // The test is local to the node. Once the agent has joined, neither unreachable peers nor a failing store make it
 // unready, because it still serves everything else. A server of a replicated outbox must also pass
 // replica.Server.CheckReady.
 func (a *Agent) checkReady(ctx context.Context, handlers bool) error {
+	if err := a.checkState(handlers); err != nil {
+		return err
+	}
+	return a.CheckLive(ctx)
+}
+
+// checkState is checkReady without the liveness check, whose ping counts in the statistics.
+func (a *Agent) checkState(handlers bool) error {
 	if a.stopped.Load() {
 		return errors.New("the agent is shutting down")
 	}
@@ -64,7 +73,7 @@ func (a *Agent) checkReady(ctx context.Context, handlers bool) error {
 			return fmt.Errorf(`the handler for %s has not started yet; see "parley info" for the reason`, h.Scope())
 		}
 	}
-	return a.CheckLive(ctx)
+	return nil
 }
 
 // selfCheck runs a check that may hang. Concurrent callers share the check in progress, so a deadlock leaks only one

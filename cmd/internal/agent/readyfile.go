@@ -39,14 +39,22 @@ func (r *readyFile) write(a *Agent) error {
 	return err
 }
 
-// remove removes the file, unless another agent has replaced it.
+// remove removes the file for good.
 func (r *readyFile) remove() {
 	r.mu.Lock()
-	defer r.mu.Unlock()
 	r.removed = true
+	r.mu.Unlock()
+	r.withdraw()
+}
+
+// withdraw removes the file until the next write, unless another agent has replaced it.
+func (r *readyFile) withdraw() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
 	if !r.written {
 		return
 	}
+	r.written = false
 	if now, err := fsutil.ReadRegular(r.path, maxReadyFile); err == nil && string(now) == r.content {
 		_ = os.Remove(r.path) // the next agent removes a stale file or reports the error
 	}

@@ -53,7 +53,7 @@ func (a *Agent) runUntilStop(ctx context.Context, reloads <-chan os.Signal) erro
 	defer tasks.Wait()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	joined := make(chan error, 1)
+	joined, failed := make(chan error, 1), make(chan error, 1)
 	tasks.Go(func() { joined <- a.joinSeeds(ctx) })
 	tasks.Go(func() { a.systemd.feedWatchdog(ctx, a.CheckLive) })
 	for {
@@ -72,10 +72,13 @@ func (a *Agent) runUntilStop(ctx context.Context, reloads <-chan os.Signal) erro
 				a.cfg.Joined(info)
 			}
 			close(a.ready)
-			if err := a.readyFile.write(a); err != nil {
-				return readyFileFault(a.cfg.ReadyFile, err)
-			}
-			a.systemd.report(stateReady)
+			tasks.Go(func() {
+				if err := a.reportReadiness(ctx); err != nil {
+					failed <- err
+				}
+			})
+		case err := <-failed:
+			return err
 		case <-a.Cluster.Done():
 			return nil
 		case <-ctx.Done():

@@ -22,6 +22,8 @@ type supervisor struct {
 
 	mu    sync.Mutex
 	state string
+	// extended is when extendStart last sent a notification.
+	extended time.Time
 }
 
 const (
@@ -76,7 +78,23 @@ func (s *supervisor) reportWith(state, assignment string) bool {
 	return true
 }
 
-// reloading calls reload and notifies systemd before and after. It does not mark an agent that is still joining as
+func (s *supervisor) isListening() bool { return s.socket != "" }
+
+// startExtension is the time that each call of extendStart adds. It equals systemd's default TimeoutStartSec.
+const startExtension = 90 * time.Second
+
+// extendStart postpones the start timeout, and shows why in "systemctl status". It sends at most one notification per
+// second, and none once the start is over, when the same notification would extend a reload or a shutdown.
+func (s *supervisor) extendStart(why string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.state == "" && time.Since(s.extended) >= time.Second {
+		s.extended = time.Now()
+		s.send(fmt.Sprintf("EXTEND_TIMEOUT_USEC=%d\n%s", startExtension.Microseconds(), statusLine("not ready: "+why)))
+	}
+}
+
+// reloading calls reload and notifies systemd before and after. It does not mark an agent that is still starting as
 // ready.
 func (s *supervisor) reloading(reload func() error) {
 	// A unit of Type=notify-reload uses the timestamp to distinguish this reload from earlier ones.
@@ -108,7 +126,7 @@ func (s *supervisor) feedWatchdog(ctx context.Context, check func(context.Contex
 }
 
 func (s *supervisor) send(text string) {
-	if s.socket == "" {
+	if !s.isListening() {
 		return
 	}
 	conn, err := net.Dial("unixgram", s.socket)

@@ -29,7 +29,6 @@ its outbox and its disk. Reports do not include command lines.`,
 $ parley info
 $ parley info node2
 $ parley info --ready
-$ parley info --ready --handlers
 $ parley info --json | jq .stats.unicast
 $ parley info --json | jq '.stats.unicast.peers[]? | {node, pushes_lost, pushes_dropped}'`,
 		Options: command.New[infoOptions],
@@ -44,8 +43,9 @@ type infoOptions struct {
 func (o *infoOptions) Flags(f *command.Flags) {
 	o.localOptions.Flags(f)
 	f.JSON(&o.json)
-	f.Bool(&o.ready, "ready", "health check: exit with code 0 if the agent is ready, and 1 otherwise")
-	f.Bool(&o.handlers, "handlers", "with --ready: also fail until every [[handler]] has started, like /readyz")
+	f.Bool(&o.ready, "ready", "health check: exit with code 0 if the agent and its handlers are ready, like /readyz, and 1 otherwise")
+	// Health checks in existing images pass --handlers.
+	f.Bool(&o.handlers, "handlers", "has no effect: --ready always checks the handlers").Hidden()
 	f.CompleteArgs(o.completeNodes)
 }
 
@@ -82,7 +82,7 @@ func (o *infoOptions) checkReady(ctx context.Context, c *command.Invocation) err
 		case info.NotReady:
 			return api.NewFault(api.CodeUnreachable, "", info.Name+" is not ready: "+info.NotReadyReason, nil)
 		}
-		if err := checkHandlersUp(info); o.handlers && err != nil {
+		if err := checkHandlersUp(info); err != nil {
 			return err
 		}
 		if o.json {

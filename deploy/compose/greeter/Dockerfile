@@ -9,6 +9,6 @@ COPY agent.toml greet.sh ./
 RUN chmod -R a+rX /app && mkdir /data && chown 1000:1000 /data
 USER 1000:1000
 ENV PARLEY_DATA_DIR=/data PARLEY_IDENTITY=/data/identity
-HEALTHCHECK --interval=5s CMD ["parley", "info", "--ready", "--handlers"]
+HEALTHCHECK --interval=5s CMD ["parley", "info", "--ready"]
 ENTRYPOINT ["parley"]
 CMD ["agent", "--config", "/app/agent.toml", "--retry-join", "node1,node2,node3"]

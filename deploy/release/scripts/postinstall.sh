@@ -21,8 +21,9 @@ done
 if [ -d /run/systemd/system ]; then
   systemctl daemon-reload || true
   if [ -n "$upgrade" ]; then
-    "$invoke" try-restart parley.service ||
-      echo 'parley: the agent failed to restart; see "journalctl -u parley"' >&2
+    # The restart returns when the agent is ready. A handler that cannot start must not block the package manager for ever.
+    timeout 10m "$invoke" try-restart parley.service </dev/null ||
+      echo 'parley: the agent is not ready after its restart; see "systemctl status parley" before you upgrade another machine' >&2
   fi
 fi
 
