@@ -5,7 +5,10 @@ import (
 	"math"
 	"runtime/debug"
 	"strings"
+	"sync/atomic"
 	"testing"
+	"testing/fstest"
+	"testing/synctest"
 
 	"github.com/KimMachineGun/automemlimit/memlimit"
 
@@ -30,9 +33,45 @@ func TestMemoryLimit(t *testing.T) {
 	} {
 		t.Setenv("GOMEMLIMIT", c.variable)
 		debug.SetMemoryLimit(c.before)
-		usable := limitMemory(c.cgroup, c.machine)
+		usable := limitMemory(t.Context(), c.cgroup, c.machine)
 		if set := debug.SetMemoryLimit(-1); set != c.set || usable != c.usable {
 			t.Errorf("%s: the limit is %d, and %d bytes are usable; want %d and %d", name, set, usable, c.set, c.usable)
+		}
+	}
+}
+
+func TestMemoryLimitFollowsAResize(t *testing.T) {
+	defer debug.SetMemoryLimit(debug.SetMemoryLimit(-1))
+	t.Setenv("GOMEMLIMIT", "")
+	synctest.Test(t, func(t *testing.T) {
+		var gib atomic.Uint64
+		gib.Store(10)
+		limitMemory(t.Context(), func() (uint64, error) { return gib.Load() << 30, nil })
+		gib.Store(20)
+		synctest.Sleep(memoryRefresh)
+		if limit := debug.SetMemoryLimit(-1); limit != 18<<30 {
+			t.Errorf("the limit is %d, want 90%% of 20 GiB", limit)
+		}
+	})
+}
+
+func TestMemoryHigh(t *testing.T) {
+	for cgroups, want := range map[string]uint64{
+		"0::/a.slice/low.service\n":        1000,
+		"0::/a.slice/max.service\n":        2000,
+		"1:name=systemd:/x\n0::/a.slice\n": 2000,
+		"0::/\n":                           math.MaxUint64,
+		"0::/../outside\n":                 math.MaxUint64,
+		"10:memory:/a.slice/low.service\n": math.MaxUint64,
+	} {
+		root := fstest.MapFS{
+			"proc/self/cgroup":                              {Data: []byte(cgroups)},
+			"sys/fs/cgroup/a.slice/memory.high":             {Data: []byte("2000\n")},
+			"sys/fs/cgroup/a.slice/low.service/memory.high": {Data: []byte("1000\n")},
+			"sys/fs/cgroup/a.slice/max.service/memory.high": {Data: []byte("max\n")},
+		}
+		if got, err := fromMemoryHigh(root)(); got != want || err != nil {
+			t.Errorf("%q: got %d, %v; want %d", cgroups, got, err, want)
 		}
 	}
 }
