@@ -26,9 +26,7 @@ x-node: &node
   command: ["agent", "--retry-join", "file:/identity/invitation", "--retry-join", "node1,node2,node3"]
   depends_on:
     authority: {condition: service_completed_successfully}
-  # Keep the limit. An agent whose name another node has taken exits with 10, and Docker cannot
-  # exempt one exit code: with unlimited restarts the two would evict each other for ever.
-  restart: on-failure:5
+  restart: unless-stopped # after any number of crashes, and after a reboot
   # 5 s above --grace, which is 40 s for an agent with handlers. An idle agent exits sooner.
   stop_grace_period: 45s
   tmpfs:

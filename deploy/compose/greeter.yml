@@ -10,7 +10,7 @@ services:
     read_only: true
     cap_drop: [ALL]
     security_opt: ["no-new-privileges:true"]
-    restart: on-failure:5
+    restart: unless-stopped
     stop_grace_period: 45s
 
 volumes:

@@ -5,7 +5,7 @@ x-unprivileged: &unprivileged
   read_only: true
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
-  restart: on-failure:5
+  restart: unless-stopped
 
 services:
   shop-agent:

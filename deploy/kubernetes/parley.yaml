@@ -93,7 +93,7 @@ spec:
           secret: {secretName: parley-invitations, defaultMode: 0440}
         - name: run
           emptyDir: {medium: Memory, sizeLimit: 1Mi}
-        - name: tmp # the temporary files of handlers
+        - name: tmp
           emptyDir: {}
   volumeClaimTemplates:
     - metadata:

@@ -37,6 +37,8 @@ spec:
             - --bind=$(POD_IP)
             - --monitor=[::]:7949
             - --log-format=json
+            - --socket-group=65532
+            - --grace=40s
           env:
             - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
             - {name: POD_NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
@@ -70,12 +72,36 @@ spec:
             - {name: data, mountPath: /data}
             - {name: run, mountPath: /run}
             - {name: tmp, mountPath: /tmp}
+        # Kubernetes kills all processes of a container that runs out of memory, so handlers run apart from the agent.
+        - name: handler
+          image: parley # replace the image and --exec with your application's
+          imagePullPolicy: IfNotPresent
+          args:
+            - listen
+            - --wait
+            - --group=workers
+            - --topic=hash
+            - --exec=sha256sum
+            - --grace=40s
+          resources:
+            requests: {cpu: 100m, memory: 128Mi}
+            limits: {memory: 1Gi}
+          securityContext:
+            runAsUser: 1000 # may use the agent's socket as a member of its group, but not administer the agent
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
+          volumeMounts:
+            - {name: run, mountPath: /run, readOnly: true}
+            - {name: scratch, mountPath: /tmp}
       volumes:
         - name: invitation
           secret: {secretName: parley-workers, defaultMode: 0440}
         - name: data # the identity, which is deleted with the pod
           emptyDir: {}
-        - name: run
+        - name: run # the agent's control socket
           emptyDir: {medium: Memory, sizeLimit: 1Mi}
-        - name: tmp # the inbox, and the temporary files of handlers
+        - name: tmp # the inbox
+          emptyDir: {}
+        - name: scratch # the temporary files of handlers
           emptyDir: {}

@@ -90,6 +90,7 @@ func newPod(t *testing.T, file, name, addr, service string) pod {
 		"$(POD_NAME)", name,
 		"$(POD_IP)", addr,
 		"[::]:7949", "127.0.0.1:0",
+		"--socket-group=65532", fmt.Sprint("--socket-group=", os.Getgid()),
 		"=/", "="+s.Dir+"/",
 		"file:/", "file:"+s.Dir+"/",
 		"value: /", "value: "+s.Dir+"/",
@@ -173,6 +174,44 @@ func TestKubernetesCommands(t *testing.T) {
 	first.manifest = strings.Replace(first.manifest, "--retry-join="+service, "--retry-join="+service+","+other, 1)
 	first.run("setup").End(0)
 	first.run("parley").Await("member joined")
+}
+
+func TestKubernetesWorkerOutlivesItsHandlerContainer(t *testing.T) {
+	needLinux(t)
+	t.Parallel()
+	service := freeport.Addr(t)
+	first := newPod(t, "authority.yaml", "parley-first-0", service, service)
+	first.run("setup").End(0)
+	first.run("parley")
+	first.follow(step{command: "parley info --ready", comment: repeatMark})
+	worker := newPod(t, "workers.yaml", "worker-5d8f-0", "127.0.0.1:0", service)
+	if !strings.Contains(worker.container("handler"), "limits: {memory:") {
+		t.Error("the handler's container has no memory limit")
+	}
+	handler := worker.run("handler") // containers start in any order
+	worker.join(first.exec("authority", "sh", "-c", caCommand(t, "invite --tag")).End(0))
+	request := step{command: "parley request --topic hash @workers x", comment: repeatMark}
+	first.follow(request)
+
+	handler.Kill()
+	worker.Parley("info", "--ready").End(0)
+	worker.run("handler")
+	first.follow(request)
+}
+
+func TestSupervisorsKeepNodesRunning(t *testing.T) {
+	for _, file := range []string{"docker-compose.yml", "deploy/compose/greeter.yml", "deploy/compose/sidecar.yml"} {
+		for _, policy := range captures(t, `(?m)^ +restart: (\S+)`, readPage(t, file)) {
+			if policy != "unless-stopped" {
+				t.Errorf("%s: with the restart policy %s, a node can stay down after a crash or a reboot", file, policy)
+			}
+		}
+	}
+	for _, file := range []string{"deploy/systemd/parley.service", "docs/operations/deployment.md"} {
+		if !strings.Contains(readPage(t, file), "\nOOMPolicy=continue\n") {
+			t.Errorf("%s: systemd would stop the agent when a handler runs out of memory", file)
+		}
+	}
 }
 
 func TestKubernetesRebuildsItsOnlyPod(t *testing.T) {

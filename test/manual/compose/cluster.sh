@@ -97,6 +97,14 @@ eventually "node3 sees node1" sees node3 node1 alive
 parley node1 send node3 "hello again" || fail "send exits $?"
 ok "and is sent to"
 
+# Unlike "docker kill" with SIGKILL, SIGABRT counts as a crash.
+for crash in 1 2 3 4 5 6; do
+  quietly docker kill --signal ABRT "$(container node3)"
+  eventually "node3 is restarted after crash $crash" prints "$crash" inspect node3 '{{.RestartCount}}'
+  eventually "node3 is ready after crash $crash" parley node3 info --ready
+done
+quietly prints unless-stopped inspect node3 '{{.HostConfig.RestartPolicy.Name}}' || fail "node3 would stay down after a reboot"
+
 # A partition: node1 loses every packet from the two others, and finds them again.
 if [ "$(id -u)" -eq 0 ] && command -v nsenter >/dev/null && command -v iptables >/dev/null &&
   quietly nsenter -t "$(inspect node1 '{{.State.Pid}}')" -n iptables -A INPUT ! -i lo -j DROP; then

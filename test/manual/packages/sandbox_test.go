@@ -26,3 +26,13 @@ func TestPortsInTheSandbox(t *testing.T) {
 	m.must("echo '" + chainOfPorts + "' | sudo tee -a /etc/parley/agent.toml && sudo systemctl reload parley")
 	m.must("echo hello | sudo parley connect alone outer", "HELLO")
 }
+
+func TestServiceWaitsForItsHandlersAndSurvivesTheirLackOfMemory(t *testing.T) {
+	m := startNode(t)
+	m.must("systemctl show --property OOMPolicy parley", "OOMPolicy=continue")
+	m.must(`printf '[[handler]]\nworker = "test -e /var/lib/parley/fixed && cat"\n' | sudo tee -a /etc/parley/agent.toml`)
+	m.must("sudo systemctl restart --no-block parley")
+	m.eventually("systemctl show --property StatusText parley", "has not started yet")
+	m.must("systemctl show --property ActiveState parley", "activating")
+	m.must("sudo touch /var/lib/parley/fixed && sudo systemctl start parley && sudo parley info --ready")
+}
