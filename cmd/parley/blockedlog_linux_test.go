@@ -33,6 +33,7 @@ func TestBlockedLogDoesNotBlockTheAgent(t *testing.T) {
 	for _, format := range []string{"text", "json"} {
 		t.Run(format, func(t *testing.T) {
 			h := newHost(t)
+			h.installProgram()
 			peer := h.agent("peer")
 			log := h.fullPipe("log")
 			if err := os.WriteFile(filepath.Join(h.dir, "agent.toml"), []byte("[[handler]]\nexec = 'echo note >&2; cat'\n"), 0o600); err != nil {
@@ -59,6 +60,7 @@ func TestBlockedLogDoesNotBlockTheAgent(t *testing.T) {
 
 func TestBlockedOutputDoesNotBlockAListenersCommand(t *testing.T) {
 	h := newHost(t)
+	h.installProgram()
 	h.agent("node1")
 	listener := h.bash("exec parley listen --topic t --exec 'echo note >&2; cat' >" + h.fullPipe("out") + " 2>" + h.fullPipe("log"))
 	for range 3 {

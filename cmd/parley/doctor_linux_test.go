@@ -12,7 +12,7 @@ func TestDoctorIsBriefInTerminal(t *testing.T) {
 	h := newHost(t)
 	h.env = append(h.env, "PARLEY_AGENT=node1", "PARLEY_PRINT=", "NO_COLOR=1")
 	h.save("agent.toml", "[[handler]]\ntopic = 'slow'\nworker = 'sleep 600'\n")
-	h.agent("node1", "--config", "agent.toml")
+	h.agentWithStartingHandler("node1", "--config", "agent.toml")
 	h.fails(7, nil, "request", "--topic", "typo", "node1", "x")
 
 	var piped string

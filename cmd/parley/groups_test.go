@@ -91,12 +91,11 @@ exec = "./process old"
 `
 	h.script("counter", counter)
 	h.script("parley.toml", config)
-	n := h.agent("w1", "--config", "parley.toml", "--grace", "1h")
+	n := h.agentWithStartingHandler("w1", "--config", "parley.toml", "--grace", "1h")
 
 	// A handler that cannot run does not enter its group, and the agent does not print its messages instead.
 	h.shows(`"./process old" for orders.\*, default in @workers, 0 of 4 slots ready.*does not exist`, "info")
-	h.must("info", "--ready")
-	h.fails(1, []string{"has not started"}, "info", "--ready", "--handlers")
+	h.fails(1, []string{"has not started"}, "info", "--ready", "--handlers") // as in the health checks of existing images
 	h.fails(3, nil, "send", "@workers", "x")
 	h.fails(7, []string{"NOT DELIVERED", "cannot run"}, "send", "w1", "x")
 	h.script("process", "#!/bin/sh\nif grep -q hold; then "+untilReleased+"; fi; echo $1")

@@ -38,6 +38,16 @@ func (h *host) notifications() (unit *host, until func(text string) string) {
 	}
 }
 
+// agentWithStartingHandler starts an agent, and waits until only a handler keeps it from being ready.
+func (h *host) agentWithStartingHandler(name string, args ...string) *node {
+	h.t.Helper()
+	n := h.agentNotReady(name, args...)
+	eventually(h.t, name+" has joined", func() bool {
+		return strings.Contains(h.do("info", "--ready", "--agent", name).err, "a handler has not started")
+	})
+	return n
+}
+
 func TestAllReadinessSignalsAgree(t *testing.T) {
 	h := newHost(t)
 	write := func(name, text string) {

@@ -113,7 +113,7 @@ func TestAgentIsNotReadyBeforeItsHandlers(t *testing.T) {
 		t.Errorf("got %v, want an error that the handler has not started", err)
 	}
 	if info, _ := a.Info(t.Context()); info.NotReady {
-		t.Errorf("info --ready waits for handlers without --handlers: %s", info.NotReadyReason)
+		t.Errorf("a client that is itself a handler would wait for the handlers: %s", info.NotReadyReason)
 	}
 	file.handlers = []runner.Spec{handlerOf("t", "cat", false)}
 	if _, err := a.Reload(t.Context(), api.ReloadOptions{}); err != nil {
