@@ -69,3 +69,16 @@ func TestBlockedOutputDoesNotBlockAListenersCommand(t *testing.T) {
 	listener.signal(syscall.SIGTERM)
 	listener.wantExit(0)
 }
+
+func TestBlockedOutputDoesNotKeepAListenerFromExiting(t *testing.T) {
+	h := newHost(t)
+	h.installProgram()
+	h.agent("node1")
+	listener := h.bash("exec parley listen --topic t --grace 100ms >" + h.fullPipe("out"))
+	listener.awaitStderr("listening at")
+	if h.do("send", "--topic", "t", "--timeout", "2s", "node1", "x").code == 0 {
+		t.Error("a message that was not printed counts as handled")
+	}
+	listener.signal(syscall.SIGTERM)
+	listener.wait()
+}

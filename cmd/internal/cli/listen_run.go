@@ -15,6 +15,7 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/cli/command"
 	"github.com/parley-mesh/parley/cmd/internal/handler/runner"
 	"github.com/parley-mesh/parley/cmd/internal/handler/shell"
+	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/control/agentconn"
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/control/socket"
@@ -81,6 +82,8 @@ func (o *followOptions) follow(ctx context.Context, c *command.Invocation, spec 
 		}
 		if spec.Line != "" {
 			defer exitAtSecondSignal(ctx)()
+		} else {
+			defer exitIfOutputBlocks(ctx, c, o.grace)()
 		}
 		f := &follower{AgentOptions: o.AgentOptions, wait: o.wait, call: c}
 		r := runner.Start(spec, runner.Config{
@@ -158,6 +161,19 @@ func exitAtSecondSignal(ctx context.Context) (stop func()) {
 		unwatch()
 		close(done)
 	}
+}
+
+// exitIfOutputBlocks exits the process if it is still running a second after the grace period that a signal started,
+// because a write to standard output cannot be cancelled. stop prevents the exit.
+func exitIfOutputBlocks(ctx context.Context, c *command.Invocation, grace time.Duration) (stop func()) {
+	running, stop := context.WithCancel(context.Background())
+	context.AfterFunc(ctx, func() {
+		if first, ok := errors.AsType[*command.SignalError](context.Cause(ctx)); ok && await.Sleep(running, grace+time.Second) {
+			c.Notice("exiting without printing the remaining messages, because standard output was not read within --grace (%s)", short(grace))
+			exitImmediately(first.Signal)
+		}
+	})
+	return stop
 }
 
 // A follower stays attached to the local agent across agent restarts.
