@@ -26,7 +26,9 @@ x-node: &node
   command: ["agent", "--retry-join", "file:/identity/invitation", "--retry-join", "node1,node2,node3"]
   depends_on:
     authority: {condition: service_completed_successfully}
-  restart: unless-stopped # after any number of crashes, and after a reboot
+  # After any number of crashes, and after a reboot. With unless-stopped, one "docker kill -s HUP"
+  # would count as a manual stop, and disable all later restarts.
+  restart: always
   # 5 s above --grace, which is 40 s for an agent with handlers. An idle agent exits sooner.
   stop_grace_period: 45s
   tmpfs:

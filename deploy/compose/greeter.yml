@@ -10,7 +10,7 @@ services:
     read_only: true
     cap_drop: [ALL]
     security_opt: ["no-new-privileges:true"]
-    restart: unless-stopped
+    restart: always
     stop_grace_period: 45s
 
 volumes:

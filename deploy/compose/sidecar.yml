@@ -5,7 +5,7 @@ x-unprivileged: &unprivileged
   read_only: true
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
-  restart: unless-stopped
+  restart: always
 
 services:
   shop-agent:

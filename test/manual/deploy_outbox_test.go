@@ -41,7 +41,7 @@ func TestKubernetesColdStartOfAReplicatedOutbox(t *testing.T) {
 			agents = append(agents, p.run("parley"))
 		}
 		for _, p := range servers {
-			p.follow(step{command: "parley info --ready --handlers", comment: repeatMark})
+			p.follow(step{command: "parley info --ready", comment: repeatMark})
 		}
 		servers[0].Parley("send", "--outbox", "--timeout", "1m", "@workers", "job").End(0)
 		if round == 0 {

@@ -202,7 +202,7 @@ func TestKubernetesWorkerOutlivesItsHandlerContainer(t *testing.T) {
 func TestSupervisorsKeepNodesRunning(t *testing.T) {
 	for _, file := range []string{"docker-compose.yml", "deploy/compose/greeter.yml", "deploy/compose/sidecar.yml"} {
 		for _, policy := range captures(t, `(?m)^ +restart: (\S+)`, readPage(t, file)) {
-			if policy != "unless-stopped" {
+			if policy != "always" {
 				t.Errorf("%s: with the restart policy %s, a node can stay down after a crash or a reboot", file, policy)
 			}
 		}

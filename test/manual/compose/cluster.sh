@@ -103,7 +103,7 @@ for crash in 1 2 3 4 5 6; do
   eventually "node3 is restarted after crash $crash" prints "$crash" inspect node3 '{{.RestartCount}}'
   eventually "node3 is ready after crash $crash" parley node3 info --ready
 done
-quietly prints unless-stopped inspect node3 '{{.HostConfig.RestartPolicy.Name}}' || fail "node3 would stay down after a reboot"
+quietly prints always inspect node3 '{{.HostConfig.RestartPolicy.Name}}' || fail "node3 would stay down after a reboot"
 
 # A partition: node1 loses every packet from the two others, and finds them again.
 if [ "$(id -u)" -eq 0 ] && command -v nsenter >/dev/null && command -v iptables >/dev/null &&
