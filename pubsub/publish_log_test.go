@@ -10,7 +10,7 @@ import (
 	"github.com/parley-mesh/parley/pubsub"
 )
 
-// slowLog is a slog.Handler that takes three seconds to write each record about dropped messages.
+// slowLog is a slog.Handler that takes 900 ms to write each record about dropped messages.
 type slowLog struct{ lines atomic.Int32 }
 
 func (l *slowLog) Enabled(context.Context, slog.Level) bool { return true }
@@ -19,7 +19,7 @@ func (l *slowLog) WithGroup(string) slog.Handler            { return l }
 
 func (l *slowLog) Handle(_ context.Context, r slog.Record) error {
 	if r.Message == "published messages dropped" {
-		time.Sleep(3 * time.Second)
+		time.Sleep(900 * time.Millisecond)
 		l.lines.Add(1)
 	}
 	return nil
@@ -36,12 +36,12 @@ func TestPublishDoesNotWaitForTheLog(t *testing.T) {
 		}, pubsub.Group("workers"))
 		w.publish(n, "t", "fills the queue")
 		settle()
-		ctx := w.within(time.Second)
+		ctx := w.within(500 * time.Millisecond)
 		r, err := n.Topics.Publish(ctx, "t", []byte("dropped"))
 		w.must(err)
 		w.equal("failed receivers", len(r.Failed), 1)
 		w.equal("the context after Publish", ctx.Err(), nil)
-		w.must(n.Topics.Close())
+		w.must(n.Close())
 		w.equal("logged before Close returned", log.lines.Load() > 0, true)
 	})
 }

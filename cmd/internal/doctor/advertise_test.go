@@ -10,6 +10,12 @@ import (
 	"github.com/parley-mesh/parley/status"
 )
 
+// advertisesLoopback makes node3 report that it listens on all interfaces, while UDP to its loopback address is lost.
+func advertisesLoopback(s *site) {
+	s.drop(func(_, to int, port string) bool { return to == 3 && port == "udp" })
+	altered(func(r *status.Report) { r.Reach = &status.Reach{Bound: netip.MustParseAddrPort("0.0.0.0:7946")} })(s)
+}
+
 func TestUnusableAddressIsTheOnlyFinding(t *testing.T) {
 	refused := status.Link{Gossip: status.Refused, UDP: status.Silent}
 	relayed := status.Link{Gossip: status.Open, UDP: status.Silent, Error: "another node responds", Via: "c"}

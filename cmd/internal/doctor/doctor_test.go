@@ -377,6 +377,7 @@ var faults = []struct {
 	{"node that is too old", 0, altered(func(r *status.Report) {
 		r.Rejections = []status.Rejection{{Name: "old", Cause: wiretext.CauseTooOld, Reason: "runs Parley 0.5 or older"}}
 	}), `WARN versions old was refused because of its version .* old runs Parley 0.5 or older`},
+	{"loopback address", 0, advertisesLoopback, `WARN advertise node3 advertises 127.1.0.3:7946, which other hosts cannot use .* --advertise`},
 	{"oversized report", 0, altered(func(r *status.Report) { r.Seeds = make([]status.Seed, 100) }), `WARN no_report node3 .* 100 entries`},
 }
 
