@@ -44,16 +44,16 @@ func (a *Agent) reportReadiness(ctx context.Context) error {
 // from killing the agent, which may be copying a large outbox, or serving with all handlers but one.
 func (a *Agent) awaitReady(ctx context.Context) bool {
 	poll := await.Backoff{Min: readyPollMin, Max: readyPollMax}
-	began, reported := time.Now(), ""
+	began, reported := time.Now(), false
 	for {
 		err := a.checkReady(ctx, true)
 		if err == nil || ctx.Err() != nil || a.stopped.Load() {
 			return err == nil
 		}
 		a.systemd.extendStart(err.Error())
-		if time.Since(began) > readyNoticeDelay && err.Error() != reported {
-			reported = err.Error()
-			a.cfg.Notice("not ready: %s", display.Line(reported))
+		if !reported && time.Since(began) > readyNoticeDelay {
+			reported = true
+			a.cfg.Notice("not ready: %s", display.Line(err.Error()))
 		}
 		if !poll.Sleep(ctx) {
 			return false

@@ -40,9 +40,6 @@ func (w *writer) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// Unwrap returns the destination, so that callers can tell whether it is a terminal.
-func (w *writer) Unwrap() io.Writer { return w.to }
-
 // Format returns a logger that never blocks, and queues its lines for w. Unlike the logger of Wrap, it runs the handler
 // on the caller's goroutine, so the handler must do nothing but format lines for the writer that newHandler receives.
 func (q *Queue) Format(w io.Writer, newHandler func(io.Writer) slog.Handler) *slog.Logger {

@@ -28,7 +28,7 @@ type Console struct {
 	wroteJSON atomic.Bool
 
 	buffer   *bufio.Writer // buffers Stdout after BufferOutput
-	terminal bool          // whether Stdout is a terminal; set with buffer
+	terminal bool          // whether Stdout is a terminal; set when Stdout is buffered or queued
 
 	queues []*ratelog.Queue
 }
@@ -41,6 +41,7 @@ const logQueueSize = 16 << 20
 // serve other nodes, whose work must not depend on the reader of their log. Lines that the queue drops are reported to
 // report.
 func (c *Console) QueueLog(stream *io.Writer, report slog.Handler) *ratelog.Queue {
+	c.terminal = c.printsToTerminal()
 	queue := ratelog.NewQueue(slog.New(report), logQueueSize)
 	c.queues = append(c.queues, queue)
 	*stream = queue.Writer(*stream)
@@ -75,7 +76,7 @@ func (c *Console) output() io.Writer {
 }
 
 func (c *Console) printsToTerminal() bool {
-	if c.buffer != nil {
+	if c.buffer != nil || c.queues != nil {
 		return c.terminal
 	}
 	return terminal.IsTerminal(c.Stdout)

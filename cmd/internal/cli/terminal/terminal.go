@@ -2,7 +2,6 @@
 package terminal
 
 import (
-	"io"
 	"os"
 
 	"golang.org/x/term"
@@ -42,13 +41,7 @@ func Rows(stream any) (n int) {
 
 // withDescriptor calls use if stream is an open file. It avoids File.Fd, which
 // can switch the file to blocking mode.
-// wrapper is a stream that passes its output to another, such as a queue.
-type wrapper interface{ Unwrap() io.Writer }
-
 func withDescriptor(stream any, use func(fd int)) {
-	if w, ok := stream.(wrapper); ok {
-		stream = w.Unwrap()
-	}
 	if file, ok := stream.(*os.File); ok {
 		if raw, err := file.SyscallConn(); err == nil {
 			_ = raw.Control(func(fd uintptr) { use(int(fd)) })
