@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"bytes"
+	"crypto/tls"
 	"crypto/x509"
 	"errors"
 	"net"
@@ -13,6 +14,8 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/auth/charter"
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/net/middlebox"
 )
 
@@ -218,10 +221,12 @@ type Refusal struct {
 type certificateRefusal struct {
 	Refusal
 	certificate []byte
+	session     *tls.ConnectionState
 }
 
-func (v *verifier) noteRefusal(addr netip.AddrPort, certificate []byte, err *CertificateError) {
-	r := &certificateRefusal{Refusal{Node: addr.String(), Time: time.Now(), Reason: err.Reason, Remedy: err.Remedy}, certificate}
+// noteRefusal records that the peer at addr has rejected certificate. session, which may be nil, proves who the peer is.
+func (v *verifier) noteRefusal(addr netip.AddrPort, session *tls.ConnectionState, certificate []byte, err *CertificateError) {
+	r := &certificateRefusal{Refusal{Node: addr.String(), Time: time.Now(), Reason: err.Reason, Remedy: err.Remedy}, certificate, session}
 	members := v.node.gossipers()
 	refusals := make(map[netip.AddrPort]*certificateRefusal)
 	v.mu.Lock()
@@ -235,6 +240,9 @@ func (v *verifier) noteRefusal(addr netip.AddrPort, certificate []byte, err *Cer
 	v.refusals = refusals
 	v.mu.Unlock()
 	v.lastRefusal.Store(r)
+	if v.issuerIn(session) != "" {
+		v.issuerRefusal.Store(r)
+	}
 	v.node.view.noteChange()
 }
 
@@ -250,6 +258,40 @@ func (v *verifier) refusal() Refusal {
 		return Refusal{}
 	}
 	return r.Refusal
+}
+
+// issuerIn returns the name of the peer of session if that peer is an issuer with a valid certificate, and otherwise "".
+func (v *verifier) issuerIn(session *tls.ConnectionState) string {
+	if session == nil {
+		return ""
+	}
+	id := v.node.identity
+	peer, err := id.Peer(session)
+	if err != nil || !friend.Of(id).Charter.State().Issues(charter.KeyOf(session.PeerCertificates[0].PublicKey)) {
+		return ""
+	}
+	return peer.Name
+}
+
+// IssuerRefusal returns the latest Refusal by an issuer that this node has not listed as alive since. The result remains
+// set when other peers accept this node. It is withdrawn if that issuer is dismissed or revoked.
+func (a nodeAPI) IssuerRefusal() Refusal {
+	v := a.n.verifier
+	r := v.issuerRefusal.Load()
+	if r == nil || !bytes.Equal(r.certificate, a.n.certificate()) {
+		return Refusal{}
+	}
+	refusal := r.Refusal
+	if refusal.Node = v.issuerIn(r.session); refusal.Node == "" {
+		return Refusal{}
+	}
+	if issuer := a.n.current(refusal.Node); issuer.Alive() {
+		if issuer.Since.After(r.Time) {
+			v.issuerRefusal.CompareAndSwap(r, nil) // a later failure of the issuer must not revive its refusal
+		}
+		return Refusal{}
+	}
+	return refusal
 }
 
 // MajorityRefusal returns a Refusal if most members reject this node for the same reason. The rejecting members must

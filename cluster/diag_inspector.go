@@ -70,7 +70,7 @@ func (d *dialer) authenticateOn(ctx context.Context, conn net.Conn, r *roster.Re
 	case isRejected:
 		err = explainRejection(d.node.identity, string(rejection))
 		if why, ok := errors.AsType[*CertificateError](err); ok && certificate != nil {
-			d.node.verifier.noteRefusal(r.Addr, certificate, why)
+			d.node.verifier.noteRefusal(r.Addr, nil, certificate, why)
 		}
 		return err
 	case proving.Err() != nil:

@@ -58,7 +58,7 @@ func (j *joiner) pushPull(ctx context.Context, addr netip.AddrPort) error {
 	}
 	err = explainExchange(n.identity, explainHandshake(n.identity, ticket.DialErr), err)
 	if rejected, ok := errors.AsType[*CertificateError](err); ok && ticket.DialErr == nil && certificate != nil {
-		n.verifier.noteRefusal(addr, certificate, rejected) // the dial succeeded, so the peer rejected this node, not the reverse
+		n.verifier.noteRefusal(addr, ticket.Session(), certificate, rejected) // the dial succeeded, so the peer rejected this node, not the reverse
 	}
 	return err
 }

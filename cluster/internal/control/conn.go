@@ -63,6 +63,9 @@ type Conn struct {
 	echo      bool // an echo must be sent
 }
 
+// NetConn returns the connection that was passed to New.
+func (c *Conn) NetConn() net.Conn { return c.conn }
+
 // New returns a control connection that runs on conn. Close calls close, which must make conn's reads and writes
 // fail.
 func New(conn net.Conn, close func(), heartbeat, roundTrip time.Duration) *Conn {

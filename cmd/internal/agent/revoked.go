@@ -11,8 +11,8 @@ import (
 )
 
 // A node learns of its revocation only from a peer's rejection, which it cannot verify. The agent therefore keeps
-// running and logs the rejection. The agent is not ready while no member accepts it, or while at least half of the
-// responding members reject it.
+// running and logs the rejection. The agent is not ready while no member accepts it, or while an issuer or at least
+// half of the responding members reject it. One ordinary member's word is not enough.
 
 const (
 	revokedInterval            = time.Second // minimum interval between the checks of watchRevoked
@@ -30,8 +30,11 @@ func (a *Agent) whyRevoked() string {
 	s := a.Cluster.Stats()
 	evidence := "no member accepts it"
 	if !isRevoked(s, a.Cluster.Reach().Leaf) {
-		// Members that were revoked together still accept each other, so fall back to the majority's view.
+		// Members that were revoked together still accept each other, so ask what the others say.
 		s.Refusal, evidence = friend.Of(a.Cluster).MajorityRefusal(), "at least half of the members that respond agree"
+		if !peerReportsRevoked(s) {
+			s.Refusal, evidence = friend.Of(a.Cluster).IssuerRefusal(), "that peer is an issuer"
+		}
 		if !peerReportsRevoked(s) {
 			return ""
 		}

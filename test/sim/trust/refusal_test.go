@@ -54,3 +54,65 @@ func TestMembersThatACharterRevokesTogetherLearnOfIt(t *testing.T) {
 		w.within(time.Minute, "both nodes know that they are revoked", func() bool { return all[3].isRefusedByMajority() && all[4].isRefusedByMajority() })
 	})
 }
+
+func (m *machine) isRefusedByIssuer() bool {
+	return strings.Contains(friend.Of(m.Cluster).IssuerRefusal().Reason, "revoked")
+}
+
+func TestRevokedMajorityLearnsOfItFromAnIssuer(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		issuer := w.createCluster("a")[0]
+		names := []string{"b", "c", "d", "leaf"}
+		var revoked []*machine
+		for _, name := range names {
+			m := w.invited(w.invite(name, issuer))
+			if name == "leaf" {
+				m.behindNAT()
+			}
+			revoked = append(revoked, m.on())
+		}
+		w.settle(append(revoked, issuer)...)
+		w.editCharter(w.editor, issuer, func() (err error) {
+			for _, name := range names {
+				err = errors.Join(err, w.editor.Revoke(name))
+			}
+			return err
+		})
+		for _, m := range revoked {
+			w.within(time.Minute, m.Name()+" knows that it is revoked", m.isRefusedByIssuer)
+		}
+		for range 120 {
+			time.Sleep(time.Second)
+			for _, m := range revoked {
+				if !m.isRefusedByIssuer() {
+					t.Fatalf("%s has forgotten its revocation", m.Name())
+				}
+			}
+		}
+		revoked[0].off()
+		_ = revoked[0].start() // its seed rejects it
+		w.within(time.Minute, "a restarted node knows it too", revoked[0].isRefusedByIssuer)
+	})
+}
+
+func TestOnlyAnIssuerIsBelievedAlone(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		issuers := w.createCluster("a", "b")
+		liar := w.invited(w.invite("liar", issuers[0])).on()
+		victim := w.invited(w.invite("victim", issuers[0])).on()
+		w.settle(issuers[0], issuers[1], liar, victim)
+		liar.write("revoked", "node:victim\n")
+		wasRefused := false
+		for range 60 {
+			time.Sleep(time.Second)
+			_, _ = victim.Cluster.Join(t.Context(), liar.Addr())
+			wasRefused = wasRefused || victim.Cluster.Stats().Refusal.Node != ""
+			if victim.isRefusedByIssuer() || victim.isRefusedByMajority() {
+				t.Fatal("the victim believes an ordinary member")
+			}
+		}
+		if !wasRefused {
+			t.Fatal("the member never rejected the victim")
+		}
+	})
+}
