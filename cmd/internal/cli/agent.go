@@ -47,7 +47,7 @@ topic, group, exec, worker, parallel and timeout flags of "parley listen" as key
    exec = "./process-order"
 
 A handler whose command cannot run gets no messages, and is retried with a backoff of up to
-30 seconds. /readyz fails until every handler has started once.
+30 seconds. The agent is not ready until every handler has started once.
 
 An [[event-handler]] table runs a command when membership changes, like
 "parley events --exec" (keys: exec, timeout).
@@ -160,7 +160,7 @@ func (o *agentOptions) Flags(f *command.Flags) {
 		Alias("s").Global().Heading("Process")
 	f.String(&o.socketGroup, "socket-group", "let members of the Unix `GROUP` (a name or number) send and receive through the control socket, but not administer the agent").
 		Heading("Process")
-	f.String(&o.readyFile, "ready-file", "create `FILE` once the node has joined or has tried every --retry-join seed, and remove it on exit").Heading("Process")
+	f.String(&o.readyFile, "ready-file", "create `FILE` when the agent is ready, as on /readyz, and remove it when it is not").Heading("Process")
 	f.String(&o.logLevel, "log-level", "log `LEVEL`: debug, info, warn or error").
 		Alias("l").Default("info").Global().Choices("debug", "info", "warn", "error").Heading("Process")
 	f.String(&o.logFormat, "log-format", "`FORMAT` of the log and of printed messages: text or json").
@@ -209,7 +209,7 @@ func (o *agentOptions) run(ctx context.Context, c *command.Invocation) (err erro
 	nothingToReload := cfg.Reread == nil && cfg.RereadTokens == nil && cfg.Cluster.Security == nil
 	s := catchSignals(ctx, c, interactive || nothingToReload, stderr)
 	defer s.stop()
-	configureMemory(cfg)
+	configureMemory(s.ctx, cfg)
 	a, err := agent.Start(cfg)
 	if err != nil {
 		return err

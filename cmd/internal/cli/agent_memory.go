@@ -72,9 +72,7 @@ func fromMemoryHigh(root fs.FS) memlimit.Provider {
 const cgroupMount = "sys/fs/cgroup"
 
 // configureMemory must precede the agent's start, because loading a replicated outbox may already exhaust the memory.
-func configureMemory(cfg agent.Config) {
-	ctx, cancel := context.WithCancel(context.Background())
-	defer cancel()
+func configureMemory(ctx context.Context, cfg agent.Config) {
 	paceGC()
 	warnOfLowMemory(cfg, limitMemory(ctx, memlimit.FromCgroup, fromMemoryHigh(os.DirFS("/")), memlimit.FromSystem))
 }
