@@ -240,8 +240,8 @@ func (v *verifier) noteRefusal(addr netip.AddrPort, session *tls.ConnectionState
 	v.refusals = refusals
 	v.mu.Unlock()
 	v.lastRefusal.Store(r)
-	if v.issuerIn(session) != "" {
-		v.issuerRefusal.Store(r)
+	if v.witnessIn(session) != "" {
+		v.witnessRefusal.Store(r)
 	}
 	v.node.view.noteChange()
 }
@@ -260,34 +260,36 @@ func (v *verifier) refusal() Refusal {
 	return r.Refusal
 }
 
-// issuerIn returns the name of the peer of session if that peer is an issuer with a valid certificate, and otherwise "".
-func (v *verifier) issuerIn(session *tls.ConnectionState) string {
+// witnessIn returns the name of the peer of session if that peer is a witness, and otherwise "". A witness is a node with
+// a valid certificate whose refusal counts on its own: an issuer or, in a cluster that has no charter, any member.
+func (v *verifier) witnessIn(session *tls.ConnectionState) string {
 	if session == nil {
 		return ""
 	}
 	id := v.node.identity
 	peer, err := id.Peer(session)
-	if err != nil || !friend.Of(id).Charter.State().Issues(charter.KeyOf(session.PeerCertificates[0].PublicKey)) {
+	state := friend.Of(id).Charter.State()
+	if err != nil || state.Exists() && !state.Issues(charter.KeyOf(session.PeerCertificates[0].PublicKey)) {
 		return ""
 	}
 	return peer.Name
 }
 
-// IssuerRefusal returns the latest Refusal by an issuer that this node has not listed as alive since. The result remains
-// set when other peers accept this node. It is withdrawn if that issuer is dismissed or revoked.
-func (a nodeAPI) IssuerRefusal() Refusal {
+// WitnessRefusal returns the latest Refusal by a witness that this node has not listed as alive since. The result
+// remains set when other peers accept this node. It is withdrawn if the witness is dismissed or revoked.
+func (a nodeAPI) WitnessRefusal() Refusal {
 	v := a.n.verifier
-	r := v.issuerRefusal.Load()
+	r := v.witnessRefusal.Load()
 	if r == nil || !bytes.Equal(r.certificate, a.n.certificate()) {
 		return Refusal{}
 	}
 	refusal := r.Refusal
-	if refusal.Node = v.issuerIn(r.session); refusal.Node == "" {
+	if refusal.Node = v.witnessIn(r.session); refusal.Node == "" {
 		return Refusal{}
 	}
-	if issuer := a.n.current(refusal.Node); issuer.Alive() {
-		if issuer.Since.After(r.Time) {
-			v.issuerRefusal.CompareAndSwap(r, nil) // a later failure of the issuer must not revive its refusal
+	if witness := a.n.current(refusal.Node); witness.Alive() {
+		if witness.Since.After(r.Time) {
+			v.witnessRefusal.CompareAndSwap(r, nil) // a later failure of the witness must not revive its refusal
 		}
 		return Refusal{}
 	}

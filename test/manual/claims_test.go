@@ -209,6 +209,8 @@ var securityClaims = map[string][]string{
 		"test/sim/state.TestPolicyControlsWrites", "test/sim/state.TestNodeWithoutThePolicyWritesOnlyForItself",
 	},
 	"Revocation": {
+		"test/sim/trust.TestRevokedMajorityLearnsOfItFromAnIssuer", "test/sim/trust.TestOnlyAnIssuerIsBelievedAlone",
+		"test/sim/trust.TestRevokedMajorityLearnsOfItWithoutAnIssuer",
 		"identity.TestPublishedListCannotBeForged", "identity.TestPublishedListIsNeverRolledBack",
 		"test/sim/state.TestMemberCannotForgeARevocation", "cmd/parley.TestRevokePublishesTheList",
 		"cmd/parley.TestRotateReportsDifferingRevocationLists",

@@ -12,7 +12,7 @@ import (
 
 // A node learns of its revocation only from a peer's rejection, which it cannot verify. The agent therefore keeps
 // running and logs the rejection. The agent is not ready while no member accepts it, or while an issuer or at least
-// half of the responding members reject it. One ordinary member's word is not enough.
+// half of the responding members reject it. One ordinary member's word is enough only in a cluster without issuers.
 
 const (
 	revokedInterval            = time.Second // minimum interval between the checks of watchRevoked
@@ -33,7 +33,7 @@ func (a *Agent) whyRevoked() string {
 		// Members that were revoked together still accept each other, so ask what the others say.
 		s.Refusal, evidence = friend.Of(a.Cluster).MajorityRefusal(), "at least half of the members that respond agree"
 		if !peerReportsRevoked(s) {
-			s.Refusal, evidence = friend.Of(a.Cluster).IssuerRefusal(), "that peer is an issuer"
+			s.Refusal, evidence = friend.Of(a.Cluster).WitnessRefusal(), "that peer has stopped accepting it"
 		}
 		if !peerReportsRevoked(s) {
 			return ""

@@ -18,9 +18,9 @@ const (
 // does not stall the caller. When the queue is full, it drops further lines, and logs their number once the log has
 // caught up.
 type Queue struct {
-	To *slog.Logger // the logger that was passed to NewQueue, which may block
+	to *slog.Logger // the logger that was passed to NewQueue, which may block
 	*backlog
-	borrowed bool // the backlog belongs to the Queue behind To
+	borrowed bool // the backlog belongs to the Queue behind to
 }
 
 type backlog struct {
@@ -48,9 +48,9 @@ type line struct {
 // and its count, so that the lines of all components stay in order. The caller must call Close.
 func NewQueue(to *slog.Logger, limit int) *Queue {
 	if shared := backlogOf(to); shared != nil {
-		return &Queue{To: to, backlog: shared, borrowed: true}
+		return &Queue{to: to, backlog: shared, borrowed: true}
 	}
-	return &Queue{To: to, backlog: &backlog{limit: limit, report: to}}
+	return &Queue{to: to, backlog: &backlog{limit: limit, report: to}}
 }
 
 func backlogOf(log *slog.Logger) *backlog {
@@ -63,8 +63,8 @@ func backlogOf(log *slog.Logger) *backlog {
 	return nil
 }
 
-// Logger returns a logger for q.To that never blocks.
-func (q *Queue) Logger() *slog.Logger { return q.Wrap(q.To) }
+// Logger returns a logger for the queue's own log that never blocks.
+func (q *Queue) Logger() *slog.Logger { return q.Wrap(q.to) }
 
 // Wrap returns a logger for to that never blocks. Only its With and WithGroup methods call the user's handler directly.
 // The arguments of a line are formatted later, so the caller must not modify them.

@@ -55,8 +55,8 @@ func TestMembersThatACharterRevokesTogetherLearnOfIt(t *testing.T) {
 	})
 }
 
-func (m *machine) isRefusedByIssuer() bool {
-	return strings.Contains(friend.Of(m.Cluster).IssuerRefusal().Reason, "revoked")
+func (m *machine) isRefusedByWitness() bool {
+	return strings.Contains(friend.Of(m.Cluster).WitnessRefusal().Reason, "revoked")
 }
 
 func TestRevokedMajorityLearnsOfItFromAnIssuer(t *testing.T) {
@@ -79,19 +79,19 @@ func TestRevokedMajorityLearnsOfItFromAnIssuer(t *testing.T) {
 			return err
 		})
 		for _, m := range revoked {
-			w.within(time.Minute, m.Name()+" knows that it is revoked", m.isRefusedByIssuer)
+			w.within(time.Minute, m.Name()+" knows that it is revoked", m.isRefusedByWitness)
 		}
 		for range 120 {
 			time.Sleep(time.Second)
 			for _, m := range revoked {
-				if !m.isRefusedByIssuer() {
+				if !m.isRefusedByWitness() {
 					t.Fatalf("%s has forgotten its revocation", m.Name())
 				}
 			}
 		}
 		revoked[0].off()
 		_ = revoked[0].start() // its seed rejects it
-		w.within(time.Minute, "a restarted node knows it too", revoked[0].isRefusedByIssuer)
+		w.within(time.Minute, "a restarted node knows it too", revoked[0].isRefusedByWitness)
 	})
 }
 
@@ -107,12 +107,30 @@ func TestOnlyAnIssuerIsBelievedAlone(t *testing.T) {
 			time.Sleep(time.Second)
 			_, _ = victim.Cluster.Join(t.Context(), liar.Addr())
 			wasRefused = wasRefused || victim.Cluster.Stats().Refusal.Node != ""
-			if victim.isRefusedByIssuer() || victim.isRefusedByMajority() {
+			if victim.isRefusedByWitness() || victim.isRefusedByMajority() {
 				t.Fatal("the victim believes an ordinary member")
 			}
 		}
 		if !wasRefused {
 			t.Fatal("the member never rejected the victim")
+		}
+	})
+}
+
+// A cluster with manually issued certificates has no issuer, so its last valid member must be believed.
+func TestRevokedMajorityLearnsOfItWithoutAnIssuer(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		a := w.withFiles("a", identity.Leaf{}).on()
+		start := func(name string) *machine { return w.withFiles(name, identity.Leaf{}, a).on() }
+		others := []*machine{start("b"), start("c"), start("d")}
+		w.settle(append(others, a)...)
+		a.write("revoked", "node:b\nnode:c\nnode:d\n")
+		for _, m := range others {
+			w.within(2*time.Minute, m.Name()+" knows that it is revoked", m.isRefusedByWitness)
+		}
+		a.write("revoked", "# nobody\n")
+		for _, m := range others {
+			w.within(5*time.Minute, m.Name()+" is accepted again", func() bool { return !m.isRefusedByWitness() })
 		}
 	})
 }
