@@ -70,6 +70,34 @@ func TestBlockedOutputDoesNotBlockAListenersCommand(t *testing.T) {
 	listener.wantExit(0)
 }
 
+func TestListenerWithACommandWaitsForASlowReader(t *testing.T) {
+	h := newHost(t)
+	h.installProgram()
+	h.agent("node1")
+	// The reader starts only when a listener that did not wait for it would have given up.
+	listener := h.bash("{ head -c 65536 /dev/zero; parley listen --topic t --exec true --count 2; } | { until [ -e sent ]; do sleep 0.1; done; sleep 2; grep -ac hello >&2; }")
+	listener.awaitStderr("listening at")
+	for range 2 {
+		h.must("send", "--topic", "t", "node1", "hello")
+	}
+	h.bash("touch sent").wantExit(0)
+	listener.wantExit(0)
+	listener.awaitStderr("\n2\n")
+}
+
+func TestListenerReportsTheOutputThatItAbandons(t *testing.T) {
+	h := newHost(t)
+	h.installProgram()
+	h.agent("node1")
+	listener := h.bash("exec parley listen --topic t --exec true >" + h.fullPipe("out"))
+	listener.awaitStderr("listening at")
+	for range 2 {
+		h.must("send", "--topic", "t", "node1", "x")
+	}
+	listener.signal(syscall.SIGTERM)
+	listener.awaitStderr("without printing 2 handled messages")
+}
+
 func TestBlockedOutputDoesNotKeepAListenerFromExiting(t *testing.T) {
 	h := newHost(t)
 	h.installProgram()

@@ -19,6 +19,7 @@ import (
 	"github.com/parley-mesh/parley/internal/control/agentconn"
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/control/socket"
+	"github.com/parley-mesh/parley/internal/limit/ratelog"
 	"github.com/parley-mesh/parley/internal/text/display"
 )
 
@@ -69,9 +70,6 @@ func (o *followOptions) follow(ctx context.Context, c *command.Invocation, spec 
 	if spec.Line == "" {
 		c.BufferOutput()
 		flush = c.Flush
-	} else {
-		// The command handles the messages, so standard output is only a log of them.
-		c.QueueLog(&c.Stdout, slog.NewTextHandler(c.Stderr, nil))
 	}
 	spec.Limit, spec.AnswerTimeout = o.count, o.grace
 	return command.Interruptible(ctx, func(ctx context.Context) error {
@@ -84,6 +82,9 @@ func (o *followOptions) follow(ctx context.Context, c *command.Invocation, spec 
 			defer exitAtSecondSignal(ctx)()
 		} else {
 			defer exitIfOutputBlocks(ctx, c, o.grace)()
+		}
+		if spec.Line != "" && !o.raw { // the command handles the messages, so standard output is only a log of them
+			defer awaitOutput(ctx, c, c.QueueLog(&c.Stdout, slog.NewTextHandler(c.Stderr, nil)))
 		}
 		f := &follower{AgentOptions: o.AgentOptions, wait: o.wait, call: c}
 		r := runner.Start(spec, runner.Config{
@@ -106,6 +107,13 @@ func (o *followOptions) follow(ctx context.Context, c *command.Invocation, spec 
 			return r.Serve(ctx, agent.Receiver())
 		})
 	})
+}
+
+// awaitOutput waits for the reader of standard output, as any command in a pipeline does, unless a signal has arrived.
+func awaitOutput(ctx context.Context, c *command.Invocation, output *ratelog.Queue) {
+	if unwritten := output.Drain(ctx); unwritten > 0 {
+		c.Notice("exiting without printing %s, because standard output is not being read", display.Count(unwritten, "handled message"))
+	}
 }
 
 // agentVariables returns the environment variables that make parley commands inside a handler use the listener's

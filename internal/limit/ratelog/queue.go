@@ -1,6 +1,7 @@
 package ratelog
 
 import (
+	"context"
 	"log/slog"
 	"sync"
 	"sync/atomic"
@@ -126,6 +127,27 @@ func (q *backlog) next(written int) (l line) {
 func (q *Queue) Flush() {
 	deadline := time.Now().Add(drainTime)
 	q.await(func() time.Duration { return min(time.Until(deadline), stallTime-time.Since(q.advanced)) })
+}
+
+// Drain waits until the queued lines are written. Once ctx is done, it waits only as long as Flush. It returns the number
+// of lines that remain.
+func (q *Queue) Drain(ctx context.Context) (unwritten int) {
+	q.mu.Lock()
+	idle := q.idle
+	q.mu.Unlock()
+	if idle != nil {
+		select {
+		case <-idle:
+		case <-ctx.Done():
+		}
+	}
+	q.Flush()
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if q.idle == nil {
+		return 0
+	}
+	return len(q.lines) + 1 // one is being written
 }
 
 // await waits until the queue is idle or timeLeft, which runs with q.mu held, returns no more time.
