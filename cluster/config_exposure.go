@@ -10,7 +10,8 @@ import (
 
 // A node without an identity believes whatever reaches it. This file decides who may reach it.
 
-var errUnnamed = errors.New(`is required without identities, because two unnamed clusters merge when one reuses an address of the other; ` +
+var errUnnamed = errors.New(`an insecure node that other machines can reach needs a cluster name, ` +
+	`because two unnamed clusters merge when one reuses an address of the other; ` +
 	`choose a name, or "` + wiring.NoClusterName + `" to stay in an existing cluster that has none`)
 
 // isUnauthenticated reports whether the node has no identity and runs on a real network.

@@ -46,7 +46,7 @@ var (
 	ErrKeyMismatch = errors.New("does not share this node's gossip key")
 
 	// ErrHungUp means that a seed accepted the connection and closed it without a reply.
-	ErrHungUp = errors.New("closed the connection: it belongs to another cluster, is not a Parley node, is still starting, or is overloaded")
+	ErrHungUp = errors.New("closed the connection: it belongs to another cluster or user, is not a Parley node, is still starting, or is overloaded")
 
 	// ErrRefused means that a seed responded, but this node does not list it as alive. For example, the seed runs
 	// a version that is too old, the seed is leaving, or MaxMembers has been reached.

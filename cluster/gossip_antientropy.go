@@ -44,7 +44,7 @@ func (j *joiner) pushPull(ctx context.Context, addr netip.AddrPort) error {
 	if err == nil {
 		// Wait until the peer has merged this node's state. memberlist replies first, then merges, then closes the
 		// connection.
-		ticket.AwaitClose(n.settings.profile.retryDial)
+		_ = ticket.AwaitClose(n.settings.profile.retryDial)
 		if j.selfExchanges.Load() != withSelf {
 			return errLoopedBack
 		}

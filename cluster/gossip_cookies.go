@@ -50,6 +50,17 @@ func (c cookies) From(addr netip.AddrPort) iter.Seq[string] {
 	}
 }
 
+func (c cookies) HasOpenMember() bool {
+	c.n.mu.RLock()
+	defer c.n.mu.RUnlock()
+	for r := range c.n.table.All() {
+		if r.Alive() && r.Cookie == "" {
+			return true
+		}
+	}
+	return false
+}
+
 // newestAt returns the newest instance at a loopback address, or nil.
 func (c cookies) newestAt(addr netip.AddrPort) (newest *roster.Record) {
 	if !addr.Addr().IsLoopback() {

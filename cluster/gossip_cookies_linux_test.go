@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"errors"
+	"fmt"
 	"io"
 	"net"
 	"net/netip"
@@ -81,6 +82,37 @@ func TestPrivateNodeRejectsAnotherUsersStream(t *testing.T) {
 	defer conn.Close()
 	if _, err := conn.Read(make([]byte, 1)); err != io.EOF || n.Stats().StreamsRefused != 1 {
 		t.Errorf("got %v and %d refused streams, want EOF and 1", err, n.Stats().StreamsRefused)
+	}
+}
+
+// A node that is slow to accept finds a caller's socket closed, unless the caller waits.
+func TestStreamToAPrivateNodeStaysOpenUntilItIsRead(t *testing.T) {
+	nodes := startCluster(t, "sender", "receiver")
+	const streams = 200
+	for range streams {
+		must(t, nodes[0].sendStream(testContext(t), nodes[0].current("receiver"), wire.UserMsg(wire.MsgDirect, nil)))
+	}
+	if lost := nodes[1].Stats().Strangers.MuteStreams; lost > 0 {
+		t.Errorf("%d of %d streams were closed before the receiver had identified them", lost, streams)
+	}
+}
+
+func TestClusterIsOpenWhileItHasAnInsecureMember(t *testing.T) {
+	n, open := startCluster(t, "node1", "node2")[0], start(t, "open", insecure)
+	if n.cookies().HasOpenMember() {
+		t.Error("a cluster of private nodes counts as open")
+	}
+	join(t, open, n)
+	testwait.For(t, "the cluster is open", n.cookies().HasOpenMember)
+	must(t, open.Leave(testContext(t)))
+	testwait.For(t, "the cluster is private again", func() bool { return !n.cookies().HasOpenMember() })
+}
+
+// The seed dials back, and hangs up immediately.
+func TestPrivateNodesJoinAcrossLoopbackAddresses(t *testing.T) {
+	seed := start(t, "seed")
+	for i := range 10 {
+		join(t, start(t, fmt.Sprint("node", i), withBind(fmt.Sprintf("127.0.0.%d:0", 80+i))), seed)
 	}
 }
 

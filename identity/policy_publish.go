@@ -57,7 +57,7 @@ func checkClaims(text []byte) error {
 		return nil
 	}
 	return fmt.Errorf("the policy restricts messages, but does not say who may %s, so any node could receive the traffic that is meant for others; "+
-		"add rules such as %s, or allow every node with %s", strings.Join(omitted, " or "), strings.Join(examples, " and "), strings.Join(lines, " and "))
+		"add rules such as %s, or allow every node with %s. A group or name that no rule matches stays open", strings.Join(omitted, " or "), strings.Join(examples, " and "), strings.Join(lines, " and "))
 }
 
 // isUniversal reports whether r applies to every node and every name.

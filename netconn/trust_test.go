@@ -215,6 +215,7 @@ func TestListenWarnsOfAReservedName(t *testing.T) {
 		laptop := c.Start(cfg)
 		listen(t, laptop, "ssh")
 		listen(t, laptop, "postgres")
+		synctest.Wait() // for the log's queue
 		if text := log.String(); !strings.Contains(text, "node:laptop offer postgres") || strings.Contains(text, "offer ssh") {
 			t.Errorf("want a warning about postgres and none about ssh; got this log:\n%s", text)
 		}

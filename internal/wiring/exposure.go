@@ -27,5 +27,5 @@ func (e *OpenError) Danger(setting string) string {
 
 func (e *OpenError) Error() string {
 	return "would expose the node " + e.Name + ": " + e.Danger(e.Addr) +
-		`; give it an identity (see "parley init" and "parley ca invite"), or set Config.Insecure if you trust the whole network`
+		`; give it an identity (see "parley init" and "parley ca invite"), or set Config.Insecure and a cluster name if you trust the whole network`
 }

@@ -5,6 +5,7 @@ import (
 	"crypto/tls"
 	"errors"
 	"fmt"
+	"io"
 	"net"
 	"net/netip"
 	"time"
@@ -39,9 +40,13 @@ func (t *Transport) NewTicket(ctx context.Context, via DialFunc) (ticket *DialTi
 	}
 }
 
-func (ticket *DialTicket) AwaitClose(limit time.Duration) {
+// AwaitClose waits until the peer has finished with the stream.
+func (ticket *DialTicket) AwaitClose(limit time.Duration) error {
 	_ = ticket.stream.SetReadDeadline(time.Now().Add(limit))
-	_, _ = ticket.stream.Conn.Read(make([]byte, 1))
+	if _, err := ticket.stream.Conn.Read(make([]byte, 1)); err != io.EOF {
+		return err
+	}
+	return nil
 }
 
 // ReadErr returns the reason why the transport stopped reading the peer's response, which memberlist would reduce to

@@ -4,8 +4,10 @@ import (
 	"bytes"
 	"errors"
 	"iter"
+	"net"
 	"net/netip"
 
+	"github.com/parley-mesh/parley/internal/net/localuser"
 	"github.com/parley-mesh/parley/internal/net/tcp"
 )
 
@@ -20,6 +22,19 @@ type Cookies interface {
 
 	// From yields the cookies that may start a packet from addr.
 	From(addr netip.AddrPort) iter.Seq[string]
+
+	// HasOpenMember reports whether a live node of the cluster is not private.
+	HasOpenMember() bool
+}
+
+// judgeCaller implements localuser.Judge. A node that is not private may hang up before its stream has been accepted,
+// and then cannot be identified. Admitting that stream loses nothing, because anyone can join through such a node.
+func (cfg Config) judgeCaller(peer net.Addr, err error) (admit bool) {
+	if err == localuser.ErrClosed && cfg.Cookies.HasOpenMember() {
+		return true
+	}
+	cfg.OnReject(peer, err)
+	return false
 }
 
 // ErrNoCookie is routine after a restart, because members still send the cookie of the previous instance.

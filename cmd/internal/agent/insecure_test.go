@@ -49,7 +49,7 @@ func TestNodeOutsideLoopbackNeedsAnIdentity(t *testing.T) {
 		}
 	}
 	unnamed := cluster.Config{Name: "a", Bind: ":0", Insecure: true}
-	if f := StartFault(unnamed, unnamed.Check()); f.Exit != 1 || !strings.Contains(f.Message, "--cluster: is required") {
+	if f := StartFault(unnamed, unnamed.Check()); f.Exit != 1 || !strings.Contains(f.Message, "--cluster: an insecure node") {
 		t.Errorf("--insecure without --cluster: exit code %d, %v", f.Exit, f)
 	}
 	if err := (cluster.Config{Name: "a", Bind: "[::1]:0", Advertise: "::1"}).Check(); err != nil {

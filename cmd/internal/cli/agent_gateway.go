@@ -29,7 +29,7 @@ func (o *httpOptions) Flags(f *command.Flags) {
 		Heading(heading)
 	f.String(&o.tokenFile, "http-token-file", "read the gateway's tokens from `FILE`, one per line, each optionally followed by a scope such as \"subscribe orders.*\" (default: "+agent.EnvToken+", or on loopback a generated token in NAME.token next to the control socket)").
 		Heading(heading).Source(&o.tokenFileFrom)
-	f.Bool(&o.behindProxy, "http-behind-proxy", "declare that only a TLS proxy can reach the gateway, which has no encryption; required for an --http address other than loopback, unless the agent runs with --insecure").
+	f.Bool(&o.behindProxy, "http-behind-proxy", "declare that only a TLS proxy can reach the gateway, which has no encryption; required for an --http address other than loopback, unless the agent runs with --insecure and no identity").
 		Dangerous().Heading(heading)
 	f.Int(&o.clients, "http-clients", "serve at most `N` concurrent WebSockets and event streams").
 		Default(server.DefaultClients).Heading(heading).Source(&o.clientsFrom)

@@ -3,8 +3,8 @@
 package localuser
 
 import (
-	"errors"
 	"fmt"
+	"io"
 	"net"
 	"net/netip"
 	"os"
@@ -20,42 +20,37 @@ func (e *OtherError) Error() string {
 	return fmt.Sprintf("%v belongs to another user (uid %d), and nodes of different users connect only with identities, or with --insecure (Config.Insecure) on each", e.Addr, e.UID)
 }
 
-// ErrClosed means that a socket has no owner, because no process has it open.
-var ErrClosed = errors.New("no process has the socket open")
+// ErrClosed means that a socket has no owner, because no process has it open. A caller must therefore not hang up
+// before it has been accepted.
+var ErrClosed = fmt.Errorf("no process has the socket open: %w", io.EOF)
 
-// CheckListener returns nil if this process's user listens at addr, which is an address of this machine.
+// OfListener returns the user who listens at addr, which is an address of this machine.
+func OfListener(addr netip.AddrPort) (uid int, err error) {
+	return owner(addr, netip.AddrPortFrom(addr.Addr(), 0))
+}
+
+// CheckListener returns nil if this process's user listens at addr.
 func CheckListener(addr netip.AddrPort) error {
-	uid, err := owner(addr, netip.AddrPortFrom(addr.Addr(), 0))
+	uid, err := OfListener(addr)
 	if err == nil && uid != os.Geteuid() {
 		return &OtherError{Addr: addr, UID: uid}
 	}
 	return err
 }
 
-// checkCaller returns nil if this process's user or root has dialed conn.
-func checkCaller(conn net.Conn) error {
-	caller := addrOf(conn.RemoteAddr())
-	uid, err := owner(caller, addrOf(conn.LocalAddr()))
-	if err == nil && uid != os.Geteuid() && uid != 0 {
-		return &OtherError{Addr: caller, UID: uid}
-	}
-	return err
+// Guard wraps a TCP listener on loopback, so that it accepts the user uid and root. For every other caller, it calls
+// judge, which must not block, and closes the connection unless judge admits it.
+func Guard(ln net.Listener, uid int, judge Judge) net.Listener {
+	return guardedListener{ln, uid, judge}
 }
 
-func addrOf(addr net.Addr) netip.AddrPort {
-	tcp := addr.(*net.TCPAddr).AddrPort()
-	return netip.AddrPortFrom(tcp.Addr().Unmap(), tcp.Port())
-}
-
-// Guard wraps a TCP listener on loopback, so that it accepts only this process's user and root. It calls rejected, which
-// must not block, for every other caller that is still connected.
-func Guard(ln net.Listener, rejected func(peer net.Addr, err error)) net.Listener {
-	return guardedListener{ln, rejected}
-}
+// Judge decides on a caller that failed the check with err, and reports a rejection.
+type Judge func(peer net.Addr, err error) (admit bool)
 
 type guardedListener struct {
 	net.Listener
-	rejected func(net.Addr, error)
+	uid   int
+	judge Judge
 }
 
 func (l guardedListener) Accept() (net.Conn, error) {
@@ -64,13 +59,24 @@ func (l guardedListener) Accept() (net.Conn, error) {
 		if err != nil {
 			return nil, err
 		}
-		err = checkCaller(conn)
-		if err == nil {
+		err = l.checkCaller(conn)
+		if err == nil || l.judge(conn.RemoteAddr(), err) {
 			return conn, nil
-		}
-		if err != ErrClosed { // health checks hang up immediately
-			l.rejected(conn.RemoteAddr(), err)
 		}
 		_ = conn.Close()
 	}
+}
+
+func (l guardedListener) checkCaller(conn net.Conn) error {
+	caller := addrOf(conn.RemoteAddr())
+	uid, err := owner(caller, addrOf(conn.LocalAddr()))
+	if err == nil && uid != l.uid && uid != 0 {
+		return &OtherError{Addr: caller, UID: uid}
+	}
+	return err
+}
+
+func addrOf(addr net.Addr) netip.AddrPort {
+	tcp := addr.(*net.TCPAddr).AddrPort()
+	return netip.AddrPortFrom(tcp.Addr().Unmap(), tcp.Port())
 }

@@ -3,10 +3,10 @@ package localuser
 import (
 	"errors"
 	"net"
+	"os"
 	"testing"
 
 	"github.com/parley-mesh/parley/internal/testutil/otheruser"
-	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
 func listen(t *testing.T, addr string) net.Listener {
@@ -38,7 +38,7 @@ func TestGuardAcceptsOnlyItsOwnUser(t *testing.T) {
 	for _, addr := range []string{"127.0.0.1:0", "127.0.0.2:0", "[::1]:0"} {
 		t.Run(addr, func(t *testing.T) {
 			rejections := make(chan error, 2)
-			ln := Guard(listen(t, addr), func(_ net.Addr, err error) { rejections <- err })
+			ln := Guard(listen(t, addr), os.Geteuid(), func(_ net.Addr, err error) bool { rejections <- err; return false })
 			otheruser.Do(t, func() {
 				dial(t, ln)
 				// The kernel attributes a closed socket to root, although what it has sent can still be read.
@@ -53,13 +53,25 @@ func TestGuardAcceptsOnlyItsOwnUser(t *testing.T) {
 			}
 			defer conn.Close()
 			if conn.RemoteAddr().String() != own.LocalAddr().String() {
-				t.Errorf("accepted %v, want %v", conn.RemoteAddr(), own.LocalAddr())
+				t.Fatalf("accepted %v, want %v", conn.RemoteAddr(), own.LocalAddr())
 			}
-			if err := testwait.Receive(t, "the rejection", rejections); !isOther(err) || len(rejections) > 0 {
-				t.Errorf("got the rejection %v and %d more, want one of the other user", err, len(rejections))
+			if open, closed := <-rejections, <-rejections; !isOther(open) || closed != ErrClosed {
+				t.Errorf("got the rejections %v and %v, want the other user and ErrClosed", open, closed)
 			}
 		})
 	}
+}
+
+// Root may serve a name for another user's agent.
+func TestGuardAcceptsTheGivenUser(t *testing.T) {
+	inner := listen(t, "127.0.0.1:0")
+	ln := Guard(inner, otheruser.UID, func(net.Addr, error) bool { _ = inner.Close(); return false })
+	otheruser.Do(t, func() { dial(t, ln) })
+	conn, err := ln.Accept()
+	if err != nil {
+		t.Fatal("the user was rejected")
+	}
+	_ = conn.Close()
 }
 
 func TestCheckListener(t *testing.T) {

@@ -4,12 +4,14 @@ import (
 	"encoding/binary"
 	"fmt"
 	"net/netip"
-
-	"golang.org/x/sys/unix"
+	"syscall"
 )
 
 // Supported reports whether this system can identify the owner of a TCP socket.
 const Supported = true
+
+// sockDiagByFamily is the type of a request, which package syscall lacks.
+const sockDiagByFamily = 20
 
 // These are the structures of sock_diag(7). Ports and addresses are in network byte order.
 type (
@@ -20,13 +22,13 @@ type (
 		Cookie                [2]uint32
 	}
 	request struct {
-		Header           unix.NlMsghdr
+		Header           syscall.NlMsghdr
 		Family, Protocol uint8
 		_                [6]byte
 		ID               socketID
 	}
 	response struct {
-		Header unix.NlMsghdr
+		Header syscall.NlMsghdr
 		Errno  int32 // only in an NLMSG_ERROR; otherwise, these bytes hold the socket's family and state
 		ID     socketID
 		_      [3]uint32
@@ -38,10 +40,10 @@ type (
 // owner returns the user of the TCP socket with the given addresses. A remote port of 0 selects the listener.
 func owner(local, remote netip.AddrPort) (uid int, err error) {
 	const anyCookie = ^uint32(0)
-	req := request{Family: unix.AF_INET6, Protocol: unix.IPPROTO_TCP, ID: socketID{Cookie: [2]uint32{anyCookie, anyCookie}}}
-	req.Header = unix.NlMsghdr{Len: uint32(binary.Size(req)), Type: unix.SOCK_DIAG_BY_FAMILY, Flags: unix.NLM_F_REQUEST}
+	req := request{Family: syscall.AF_INET6, Protocol: syscall.IPPROTO_TCP, ID: socketID{Cookie: [2]uint32{anyCookie, anyCookie}}}
+	req.Header = syscall.NlMsghdr{Len: uint32(binary.Size(req)), Type: sockDiagByFamily, Flags: syscall.NLM_F_REQUEST}
 	if local.Addr().Is4() {
-		req.Family = unix.AF_INET
+		req.Family = syscall.AF_INET
 	}
 	binary.BigEndian.PutUint16(req.ID.LocalPort[:], local.Port())
 	binary.BigEndian.PutUint16(req.ID.RemotePort[:], remote.Port())
@@ -50,7 +52,7 @@ func owner(local, remote netip.AddrPort) (uid int, err error) {
 
 	found, err := ask(req)
 	switch {
-	case err == unix.ENOENT:
+	case err == syscall.ENOENT:
 		return 0, ErrClosed
 	case err != nil:
 		return 0, fmt.Errorf("the kernel does not report the owner of %v (sock_diag): %w", local, err)
@@ -63,22 +65,22 @@ func owner(local, remote netip.AddrPort) (uid int, err error) {
 
 // ask does not block, because the kernel answers before the write returns.
 func ask(req request) (found response, err error) {
-	fd, err := unix.Socket(unix.AF_NETLINK, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, unix.NETLINK_SOCK_DIAG)
+	fd, err := syscall.Socket(syscall.AF_NETLINK, syscall.SOCK_DGRAM|syscall.SOCK_CLOEXEC|syscall.SOCK_NONBLOCK, syscall.NETLINK_INET_DIAG)
 	if err != nil {
 		return found, err
 	}
-	defer unix.Close(fd)
+	defer syscall.Close(fd)
 	message, _ := binary.Append(nil, binary.NativeEndian, req) // cannot fail for a struct of fixed size
-	if _, err := unix.Write(fd, message); err != nil {
+	if _, err := syscall.Write(fd, message); err != nil {
 		return found, err
 	}
 	message = make([]byte, binary.Size(found)) // the rest of the response is discarded
-	if _, err := unix.Read(fd, message); err != nil {
+	if _, err := syscall.Read(fd, message); err != nil {
 		return found, err
 	}
 	_, err = binary.Decode(message, binary.NativeEndian, &found)
-	if found.Header.Type == unix.NLMSG_ERROR {
-		return found, unix.Errno(-found.Errno)
+	if found.Header.Type == syscall.NLMSG_ERROR {
+		return found, syscall.Errno(-found.Errno)
 	}
 	return found, err
 }

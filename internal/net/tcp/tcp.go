@@ -110,8 +110,8 @@ type controlFunc = func(network, address string, c syscall.RawConn) error
 type Options struct {
 	Network     underlay.Network // nil means the operating system's network
 	Binding     underlay.Binding
-	Rejected    func(peer net.Addr, err error) // called when the listener of a private Binding rejects a caller
-	Family      string                         // "4" or "6" for one IP version only
+	Judge       localuser.Judge // required for the listener of a private Binding
+	Family      string          // "4" or "6" for one IP version only
 	KeepAlive   net.KeepAliveConfig
 	UserTimeout time.Duration // TCP_USER_TIMEOUT for accepted connections; 0 means none
 
@@ -139,7 +139,7 @@ func (o Options) listenDirectly(hostport string) (net.Listener, error) {
 	if err != nil || !o.Binding.Private {
 		return ln, err
 	}
-	return localuser.Guard(ln, o.Rejected), nil
+	return localuser.Guard(ln, o.Binding.UID, o.Judge), nil
 }
 
 // sharedListener sets the socket options on each accepted connection, because it may have arrived through another
@@ -172,8 +172,9 @@ func (o Options) Dial(ctx context.Context, hostport string) (net.Conn, error) {
 	if o.Network != nil {
 		return o.Network.DialContext(ctx, hostport)
 	}
+	// Even a private node may dial any user here: its own services go through the Router, so this is another program.
 	nd := net.Dialer{KeepAlive: -1, KeepAliveConfig: o.KeepAlive, Control: socketOptions(0)}
-	return Dial(ctx, nd, o.Binding, "tcp"+o.Family, hostport)
+	return Dial(ctx, nd, underlay.Binding{Addr: o.Binding.Addr}, "tcp"+o.Family, hostport)
 }
 
 // apply sets the socket options on a connection that a Router has made. An option that fails keeps its previous

@@ -9,6 +9,7 @@ type Binding struct {
 	// Private restricts the node to processes of its own user. It is set for a node on loopback that has no identity,
 	// unless the user has chosen to admit everyone.
 	Private bool
+	UID     int // the node's user, if Private is set
 }
 
 // Source returns the address from which the node connects to ip, or the zero address if the kernel should choose.

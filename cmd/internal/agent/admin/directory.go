@@ -7,6 +7,7 @@ import (
 	"iter"
 	"maps"
 	"net/netip"
+	"os"
 	"strconv"
 	"sync"
 	"time"
@@ -36,7 +37,7 @@ type Directory struct {
 	client   *Client
 	name     string
 	bindHost string
-	private  bool               // the agent admits only its own user
+	binding  underlay.Binding
 	identity *identity.Identity // the agent's identity, or nil
 	session  string
 	report   func(string)
@@ -73,7 +74,7 @@ func OpenDirectory(ctx context.Context, c *Client, report func(string)) (*Direct
 		return nil, api.NewFault(api.CodeForbidden, "", text, nil)
 	}
 	d := &Directory{client: c, name: info.Name, bindHost: info.BindHost, session: rand.Text(), report: report, rejoin: rejoinGrace, offers: make(map[string]*offering)}
-	d.private = info.Identity == nil && !info.Insecure && localuser.Supported
+	d.binding = bindingOf(info)
 	d.overdue = make(map[string][]string)
 	if info.Identity != nil {
 		if err := d.loadIdentity(ctx, info.Identity.Dir); err != nil {
@@ -107,9 +108,16 @@ func (d *Directory) BindHost() string { return d.bindHost }
 var _ wiring.Bound = (*Directory)(nil)
 
 // Binding gives this process's SP names the source address and the protection of the agent's own sockets.
-func (d *Directory) Binding() underlay.Binding {
-	addr, _ := netip.ParseAddr(d.bindHost)
-	return underlay.Binding{Addr: addr, Private: d.private}
+func (d *Directory) Binding() underlay.Binding { return d.binding }
+
+func bindingOf(agent api.Info) (b underlay.Binding) {
+	b.Addr, _ = netip.ParseAddr(agent.BindHost)
+	b.Private = agent.Identity == nil && !agent.Insecure && localuser.Supported
+	b.UID = os.Geteuid()
+	if gossip, err := netip.ParseAddrPort(agent.Addr); err == nil && b.Private && b.UID == 0 { // root may use any user's agent
+		b.UID, _ = localuser.OfListener(gossip) // on error, only root is admitted
+	}
+	return b
 }
 
 // Advertise offers service until Withdraw or Close is called or this process exits. endpoint is a URL, or ":PORT" on
