@@ -26,9 +26,9 @@ const exchangeTrips = 12
 func (j *joiner) exchange(ctx context.Context, addr netip.AddrPort) error {
 	began := time.Now()
 	pushPull := func() error { return j.pushPull(ctx, addr) }
-	err := untilOtherNode(pushPull)
+	err := repeatStep(ctx, pushPull)
 	if err == nil && j.node.verifier.fetchCertificates(ctx, addr, began) {
-		err = untilOtherNode(pushPull) // repeat, because memberlist dropped the records whose certificates were missing
+		err = repeatStep(ctx, pushPull) // repeat, because memberlist dropped the records whose certificates were missing
 	}
 	return err
 }

@@ -2,7 +2,6 @@ package cluster
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"net/netip"
 
@@ -13,30 +12,6 @@ import (
 
 // A join announces each of the two nodes to the other's cluster, which cannot be undone. A node therefore starts with
 // a query, which shows who answers at the address, and whether either node's name is in use (join_claim.go).
-
-// errLoopedBack is the error of an address that is not this node's own, but led only to this node. Unlike after a
-// plain ErrSelf, the node keeps trying, because a load balancer may lead elsewhere next time.
-var errLoopedBack = loopedBackError{}
-
-type loopedBackError struct{}
-
-func (loopedBackError) Error() string        { return errNoOtherNode.Error() }
-func (loopedBackError) Is(target error) bool { return target == ErrSelf }
-
-// errNoOtherNode replaces errLoopedBack in a seed's status, where ErrSelf would mean that no other node is expected.
-var errNoOtherNode = errors.New("has led only to this node so far")
-
-// untilOtherNode repeats one step of a join while it leads back to this node. Repeating the whole join instead could
-// fall into step with a round-robin balancer.
-func untilOtherNode(step func() error) error {
-	const tries = 8
-	for range tries {
-		if err := step(); err != errLoopedBack {
-			return err
-		}
-	}
-	return errLoopedBack
-}
 
 // screen decides whether to join at addr. t is the target that is being retried, or nil for an explicit join.
 func (j *joiner) screen(ctx context.Context, addr netip.AddrPort, t *redial.Target) (mayJoin bool, err error) {
@@ -51,7 +26,7 @@ func (j *joiner) screen(ctx context.Context, addr netip.AddrPort, t *redial.Targ
 		q.Instance, q.Epoch = n.instance, n.Epoch()
 	}
 	var result *queryResult
-	err = untilOtherNode(func() (err error) {
+	err = repeatStep(ctx, func() (err error) {
 		result, err = j.query(ctx, addr, q)
 		if err == nil && result.view.Instance == n.instance {
 			return errLoopedBack

@@ -40,10 +40,12 @@ func (h *homes) joinAtSeed(ctx context.Context, seed netip.AddrPort) error {
 	n.mu.Unlock()
 	defer h.endJoinAtSeed()
 	var hc *homeConn
-	err = n.joiner.tryWithOthers(ctx, seed, func(addr netip.AddrPort) (err error) {
+	err = n.joiner.tryWithOthers(ctx, seed, func(addr netip.AddrPort) error {
 		mlnet.ExtendDeadline(ctx, attemptTime)
-		hc, err = h.connect(ctx, nil, addr, func() {})
-		return err
+		return repeatStep(ctx, func() (err error) {
+			hc, err = h.connect(ctx, nil, addr, func() {})
+			return err
+		})
 	})
 	if err == errAlreadyHome {
 		return h.awaitList(ctx, nil)

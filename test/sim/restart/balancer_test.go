@@ -3,14 +3,17 @@
 package restart
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"net"
 	"net/netip"
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -45,6 +48,41 @@ func (w *world) balanceRandomly(rnd *rand.Rand, all ...*machine) {
 	w.balance(turns...)
 }
 
+type divertedNetwork struct {
+	*simnet.Process
+	w *world
+}
+
+func (n divertedNetwork) DialContext(ctx context.Context, addr string) (net.Conn, error) {
+	if addr == balancer.String() && n.w.divert != nil {
+		addr = cmp.Or(n.w.divert(), addr)
+	}
+	return n.Process.DialContext(ctx, addr)
+}
+
+// addDeadBackend makes the balancer refuse or hang up on the connections whose number isDead selects.
+func (w *world) addDeadBackend(hangsUp bool, isDead func(turn int) bool) {
+	addr := w.address(999)
+	dead := w.net.Start(addr.Addr())
+	if hangsUp {
+		l, err := dead.Listen(addr.String())
+		must(w.t, err)
+		w.t.Cleanup(dead.Kill)
+		go func() {
+			for conn, err := l.Accept(); err == nil; conn, err = l.Accept() {
+				_ = conn.Close()
+			}
+		}()
+	}
+	var turns atomic.Int64
+	w.divert = func() string {
+		if isDead(int(turns.Add(1))) {
+			return addr.String()
+		}
+		return ""
+	}
+}
+
 // joinBalancer starts the node as an agent with --join does.
 func (m *machine) joinBalancer() error {
 	if err := m.open(); err != nil {
@@ -65,7 +103,7 @@ func rejoinAttempts(all []*machine) (sum uint64) {
 }
 
 func TestNodesBehindARandomBalancerFormOneCluster(t *testing.T) {
-	for run := range testwait.Size(8, 200) {
+	for run := range testwait.Size(12, 200) {
 		t.Run(fmt.Sprint(run), func(t *testing.T) {
 			t.Parallel()
 			simulate(t, func(t *testing.T, w *world) {
@@ -79,6 +117,11 @@ func TestNodesBehindARandomBalancerFormOneCluster(t *testing.T) {
 					}
 				}
 				w.balanceRandomly(rnd, all...)
+				if run%12 >= 8 { // a third of the backends are dead, so a single Join may fail
+					turns := rnd.Perm(9999)
+					w.addDeadBackend(isRetrying, func(turn int) bool { return turns[turn%len(turns)]%3 == 0 })
+					isRetrying = true
+				}
 				w.net.Add(simnet.Fault{Latency: time.Duration(1+rnd.IntN(10)) * time.Millisecond, Hits: func(_, _ netip.Addr) bool { return true }})
 				spread := []time.Duration{time.Millisecond, time.Second, 20 * time.Second}[rnd.IntN(3)]
 				var wg sync.WaitGroup
@@ -101,12 +144,37 @@ func TestNodesBehindARandomBalancerFormOneCluster(t *testing.T) {
 				w.awaitUnited(time.Minute, all...)
 				time.Sleep(20 * time.Second)
 				for _, m := range all {
-					if seeds := m.Seeds(); len(seeds) != 1 || seeds[0].Dead {
+					if seeds := m.Seeds(); len(seeds) != 1 || seeds[0].Dead && w.divert == nil {
 						t.Errorf("%s has the seeds %+v, want the balancer, and working", m.Name(), seeds)
 					}
 				}
 			})
 		})
+	}
+}
+
+func TestJoinThroughARoundRobinBalancerWithADeadBackend(t *testing.T) {
+	for name, r := range roles {
+		for _, hangsUp := range []bool{false, true} {
+			for _, backends := range []int{2, 3} {
+				t.Run(fmt.Sprintf("%s, hangs up %v, 1 of %d", name, hangsUp, backends), func(t *testing.T) {
+					simulate(t, func(t *testing.T, w *world) {
+						all := w.cluster(2, r.all...)
+						w.balance(all...)
+						w.addDeadBackend(hangsUp, func(turn int) bool { return turn%backends == 1 })
+						once := w.newMachine("once", slices.Concat(r.all, r.second)...)
+						must(t, once.joinBalancer())
+						w.awaitUnited(5*time.Second, append(all, once)...)
+
+						later := w.newMachine("later", slices.Concat(r.all, r.second, []option{retryingBalancer})...)
+						heal := w.partition(later)
+						later.start()
+						heal()
+						w.awaitUnited(15*time.Second, append(all, once, later)...)
+					})
+				})
+			}
+		}
 	}
 }
 

@@ -33,6 +33,7 @@ type world struct {
 	log       *harness.Buffer
 	authority *identity.Authority
 	machines  []*machine
+	divert    func() (backend string) // if set, may choose another backend for a connection to the balancer
 }
 
 // A machine keeps its address and files across restarts of its node.
@@ -145,7 +146,7 @@ func (m *machine) open() (err error) {
 	m.process.Host().Power(true)
 	cfg := m.cfg
 	cfg.Bind = fmt.Sprint("0.0.0.0:", m.addr.Port())
-	friend.Of(&cfg).Network = m.process
+	friend.Of(&cfg).Network = divertedNetwork{m.process, m.w}
 	ctx, cancel := context.WithTimeout(m.w.t.Context(), time.Minute)
 	defer cancel()
 	if m.identity != "" {
