@@ -74,8 +74,8 @@
 // is reported.
 //
 // A node cannot join while another node with its name responds and is not shutting down. It stops with
-// [ErrNameTaken] before any member lists it. If two nodes with one name both have peers when they meet, as after a
-// partition, the one with the lower epoch stops.
+// [ErrNameTaken] before any member lists it. If two nodes with one name both have peers when they meet, the one that
+// started later stops, unless it has replaced the other while that one was down or unreachable, as during a partition.
 //
 // # Members and failure detection
 //

@@ -15,8 +15,8 @@ import (
 // All nodes send to the live instance with the highest epoch, so a second node with a name would replace the first as
 // soon as it is announced. A newcomer, which is a node that has met no peer since it started, must therefore claim its
 // name in the query that precedes a join. The peer probes the name's holder, because a newcomer has no route to a leaf
-// or through a relay. If the holder answers, the newcomer stops. member_conflict.go handles two instances that both have
-// peers.
+// or through a relay. If the holder answers, the newcomer stops. member_conflict.go handles a duplicate that gets past
+// the claim.
 
 // claimTime is how long a holder has to answer. It tolerates one lost SYN, and delays the restart of a node whose
 // previous instance is frozen or unreachable.
@@ -27,21 +27,25 @@ func (j *joiner) isNewcomer() bool { return !j.node.view.hasMetPeer() && !j.node
 // ReleaseName lets a newcomer take the name while this node is still shutting down.
 func (a nodeAPI) ReleaseName() { a.n.joiner.isReleased.Store(true) }
 
-// answerClaim returns the address of the running node that has the asker's name, or the zero value if the name is free.
-func (j *joiner) answerClaim(q wire.Query) netip.AddrPort {
+// answerClaim returns the address of the running node that has the asker's name, or else the listed instance that the
+// asker replaces. Both are zero for an unknown name.
+func (j *joiner) answerClaim(q wire.Query) (holderAddr netip.AddrPort, replaced uint64) {
 	n := j.node
 	asker := &roster.Record{Instance: q.Instance, Epoch: q.Epoch}
 	isJoining := j.seedJoins.Load() > 0 || n.checkJoined() != nil
 	if q.Asker == n.name && j.isNewcomer() && isJoining && n.record(n.key).Supersedes(asker) {
 		// Two newcomers that dial each other must not both stop. The asker started first, and will tell this node to.
-		return netip.AddrPort{}
+		return netip.AddrPort{}, 0
+	}
+	if r := n.current(q.Asker); r != nil && !r.Presumed {
+		replaced = r.Instance
 	}
 	holder := j.findHolder(n.ctx, q.Asker, q.Instance)
 	if holder == nil {
-		return netip.AddrPort{}
+		return netip.AddrPort{}, replaced
 	}
 	n.quiet.Warn("refused a node whose name belongs to a running node", "peer", holder.Name, "addr", holder.Addr.String())
-	return holder.Addr
+	return holder.Addr, 0
 }
 
 // findHolder returns the listed instance of name if it is not the given one, answers a probe, and is not shutting down.
@@ -76,18 +80,27 @@ func (j *joiner) answers(ctx context.Context, r *roster.Record) bool {
 
 // hasReleased asks a running instance whether it is shutting down, which its record shows only at the very end.
 func (j *joiner) hasReleased(ctx context.Context, r *roster.Record) bool {
+	outcome, err := j.askInstance(ctx, j.node.dialer.anyPath(r), r, wire.Rival{}, claimTime)
+	return outcome == wire.Leaving || sockerr.Refused(err)
+}
+
+// askInstance sends r a check of its own key, and returns the outcome.
+func (j *joiner) askInstance(ctx context.Context, via mlnet.DialFunc, r *roster.Record, as wire.Rival, timeout time.Duration) (outcome byte, err error) {
 	n := j.node
-	ctx, cancel := context.WithTimeout(ctx, claimTime)
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	conn, _, err := n.dialer.openControl(ctx, n.dialer.anyPath(r), r.Addr, func() {})
+	conn, _, err := n.dialer.openControl(ctx, via, r.Addr, func() {})
 	if err != nil {
-		return sockerr.Refused(err)
+		return 0, err
 	}
 	defer conn.Close()
 	defer context.AfterFunc(ctx, conn.Close)()
-	body, _ := n.dialer.greet(ctx, conn, r.Addr, wire.FrameCheck, wire.Check{Key: r.Key}.Append(nil), wire.FrameChecked)
-	checked, _ := wire.ParseChecked(body)
-	return checked.Outcome == wire.Leaving
+	body, err := n.dialer.greet(ctx, conn, r.Addr, wire.FrameCheck, wire.Check{Key: r.Key, Rival: as}.Append(nil), wire.FrameChecked)
+	if err != nil {
+		return 0, err
+	}
+	checked, err := wire.ParseChecked(body)
+	return checked.Outcome, err
 }
 
 // yieldIfRunning stops this newcomer if the holder that a peer has reported is running. The peer was not asked, so its
@@ -109,9 +122,7 @@ func (j *joiner) yieldTo(holder netip.AddrPort) error {
 	if !j.isNewcomer() {
 		return fmt.Errorf("another running node, at %v, has this node's name", holder)
 	}
-	err := fmt.Errorf("cluster: %w: %s belongs to the running node at %v, so this node at %s did not join; "+
-		"to replace that node, stop it first; otherwise, %s", ErrNameTaken, n.name, holder, n.Addr(), n.conflicts.advice())
-	n.surrender(err)
+	err := n.conflicts.yield(holder)
 	n.transport.Hidden.Store(true) // no peer may discover this node while it stops
 	return err
 }

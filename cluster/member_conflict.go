@@ -7,8 +7,11 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"sync/atomic"
+	"time"
 
 	"github.com/parley-mesh/parley/cluster/internal/roster"
+	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/auth/charter"
 	"github.com/parley-mesh/parley/internal/await"
@@ -18,28 +21,34 @@ import (
 // conflicts resolves name conflicts, in which the cluster lists another instance (run of a node) under this node's
 // name.
 //
-// Such an instance may be a duplicate that is running by mistake, in which case the lower-ranked one must stop. It
-// may also be an earlier instance of this node whose crash has not been detected yet. Gossip cannot distinguish the
-// two, so a liveness check decides. A duplicate gets this far only if it had peers before the two met, as after a
-// partition; join_claim.go refuses a newcomer earlier.
+// Such an instance may be a duplicate that is running by mistake, in which case one of the two must stop
+// (member_rival.go). It may also be an earlier instance of this node whose crash has not been detected yet. Gossip
+// cannot distinguish the two, so a liveness check decides. join_claim.go refuses most duplicates earlier.
 type conflicts struct {
-	node *Node
-	seen await.Notifier // notified when another instance with this node's name appears
+	node     *Node
+	started  time.Time
+	reported atomic.Uint64  // the instance of the latest conflict event
+	seen     await.Notifier // notified when another instance with this node's name appears
 	// highest is the highest-ranked signed record of another instance that has outranked this node. That instance may
 	// have left since. Node.mu guards the field.
 	highest *roster.Record
+	// replaced is the set of instances from which this node has taken the name. Node.mu guards the field.
+	replaced map[uint64]bool
 
 	resolving chan struct{}     // a lock for the fields below, held during checks
 	resolved  map[string]uint64 // the epoch that each instance had when it was checked
-	raises    int
+	raises    map[string]int    // how often this node has raised its epoch above each instance's
 }
 
 func newConflicts(n *Node) *conflicts {
-	return &conflicts{node: n, resolving: make(chan struct{}, 1), resolved: make(map[string]uint64)}
+	return &conflicts{
+		node: n, started: time.Now(), replaced: make(map[uint64]bool),
+		resolving: make(chan struct{}, 1), resolved: make(map[string]uint64), raises: make(map[string]int),
+	}
 }
 
-// maxRaises limits how many times a node raises its epoch. Otherwise, two nodes that cannot reach each other would
-// outbid each other forever.
+// maxRaises limits how many times a node raises its epoch above one instance's. Otherwise, two nodes that cannot reach
+// each other would outbid each other forever.
 const maxRaises = 8
 
 func (c *conflicts) watch() {
@@ -75,12 +84,12 @@ func (c *conflicts) resolveAll(ctx context.Context) error {
 			// The other instance loses its name if it does not respond in time, so allow for a slow response.
 			timeout = n.settings.profile.dial
 		}
-		running := other.Alive() && (other.Leaf || !n.isSelf(other.Addr)) && n.liveness.isRunning(ctx, other, timeout)
+		outcome := c.askRival(ctx, other, timeout)
 		if ctx.Err() != nil {
 			return context.Cause(ctx) // the watch goroutine will repeat the check
 		}
 		c.resolved[other.Key] = other.Epoch
-		if reason := c.resolve(other, running); reason != nil {
+		if reason := c.resolve(other, outcome); reason != nil {
 			n.surrender(fmt.Errorf("cluster: %w: %s now belongs to the node at %v (epoch %d), not to this node at %s (epoch %d, %v); %s",
 				ErrNameTaken, n.name, other.Addr, other.Epoch, n.Addr(), n.Epoch(), reason, c.advice()))
 		}
@@ -115,35 +124,38 @@ func (c *conflicts) advice() string {
 		"On the copy, stop the node, delete its identity and data (on this machine: %s), and %s. Then restart the original if it has stopped", files, newIdentity)
 }
 
-// resolve acts on the result of a liveness check. It returns the reason why this node must stop, or nil.
-func (c *conflicts) resolve(other *roster.Record, running bool) error {
+// resolve acts on the outcome of askRival. It returns the reason why this node has lost its name to other, or nil.
+func (c *conflicts) resolve(other *roster.Record, outcome byte) error {
 	n := c.node
 	outranked := other.Supersedes(n.record(n.key))
+	running := outcome == wire.Connected || outcome == wire.Older
+	if !(running && outranked) && !c.keepsName(other, outcome == wire.Older) {
+		return nil // this node is stopping
+	}
 	addr := other.Addr.String()
-	n.mu.Lock()
-	if running {
-		n.count(&n.stats.Conflicts)
-		n.view.emitLocked(EventConflict, other)
-	} else {
+	if running || outcome == wire.Yielded {
+		c.report(other)
+	} else if outcome == wire.NoAnswer {
+		n.mu.Lock()
 		n.markFailedLocked(other.Key)
 		n.declareLeftAfter(other.Key, spreadIntervals) // gossip the departure, so that members need not detect the crash
+		n.mu.Unlock()
 	}
-	n.mu.Unlock()
 	switch {
 	case running && outranked:
-		// The other node is newer, so it keeps the name.
 		return errors.New("the other node is running")
-	case running:
-		n.log.Warn("took over the name from an older node that is still running; that node will stop", "addr", addr, "epoch", other.Epoch, "advice", c.advice())
+	case running: // the other node will stop
+	case !outranked && outcome != wire.NoAnswer:
+		n.log.Info("took over the name from an earlier instance that is shutting down", "addr", addr, "epoch", other.Epoch)
 	case !outranked:
 		// This is an ordinary restart after a crash.
 		n.log.Info("took over the name from an earlier instance that does not respond", "addr", addr, "epoch", other.Epoch)
-	case c.raises == maxRaises, other.Epoch == maxEpoch:
+	case c.raises[other.Key] == maxRaises, other.Epoch == maxEpoch:
 		// The other node is probably running where this one cannot reach it, and is also raising its epoch.
 		return errors.New("the other node does not respond, but members list it as alive")
 	default:
-		c.raises++
-		n.log.Warn("raised the epoch above that of an unresponsive earlier instance with this name, whose clock was ahead",
+		c.raises[other.Key]++
+		n.log.Warn("raised the epoch above that of a stopped or unresponsive instance with this name, which was a duplicate or whose clock was ahead",
 			"addr", addr, "epoch", other.Epoch+1)
 		return c.raiseEpoch(other.Epoch)
 	}

@@ -13,44 +13,39 @@ import (
 	"github.com/hashicorp/memberlist"
 
 	"github.com/parley-mesh/parley/cluster/internal/mlnet"
+	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
-// Both nodes have peers when they meet, so neither is a newcomer.
-func TestNewerNodeKeepsNameWhenClustersMerge(t *testing.T) {
-	simulated(t, func(t *testing.T) {
-		old := start(t, "node1", withEpoch(1000))
-		third := start(t, "node2")
-		join(t, third, old)
-		converge(t, old, third)
-		thirdEvents := watch(t, third)
+// Both nodes have peers when they meet, so neither is a newcomer. The second has the lower epoch if its clock is behind.
+func TestLongerRunningNodeKeepsNameWhenClustersMerge(t *testing.T) {
+	for _, epochs := range [][2]uint64{{1000, 2000}, {2000, 1000}} {
+		t.Run(fmt.Sprint(epochs), func(t *testing.T) {
+			simulated(t, func(t *testing.T) {
+				first := start(t, "node1", withEpoch(epochs[0]))
+				events := watch(t, first)
+				third := start(t, "node2")
+				join(t, third, first)
+				time.Sleep(time.Second)
 
-		newer := start(t, "node1", withEpoch(2000))
-		newerEvents := watch(t, newer)
-		fourth := start(t, "node3")
-		join(t, newer, fourth)
-		join(t, newer, third)
+				second := start(t, "node1", withEpoch(epochs[1]))
+				fourth := start(t, "node3")
+				join(t, second, fourth)
+				join(t, fourth, third)
 
-		testwait.For(t, "the older one stops", func() bool { return old.Err() != nil })
-		err := old.Err()
-		for _, want := range []string{newer.Addr(), "epoch 2000", "node1"} {
-			if !errors.Is(err, ErrNameTaken) || !strings.Contains(err.Error(), want) {
-				t.Errorf("the loser's error is %v, want ErrNameTaken with %q", err, want)
-			}
-		}
-		if _, err := old.Lookup("node2", "x"); !errors.Is(err, ErrClosed) || !errors.Is(err, ErrNameTaken) {
-			t.Errorf("Lookup on the loser: got %v, want ErrClosed and ErrNameTaken", err)
-		}
-		testwait.For(t, "the winner counts the conflict", func() bool { return newer.Stats().Conflicts == 1 })
-		testwait.For(t, "the winner emits a conflict event", func() bool { return strings.Contains(newerEvents.of("node1"), "conflict") })
-		converge(t, newer, third, fourth)
-		testwait.For(t, "the loser is forgotten", func() bool { return third.instanceStatus(old.key) == "" })
-		// The newer node checks the older one directly, so the older one may leave before the third node has
-		// processed the newer one's join.
-		if got := thirdEvents.of("node1"); got != "joined" && got != "left joined" {
-			t.Errorf("the third node saw %q, want joined", got)
-		}
-	})
+				testwait.For(t, "the second one stops", func() bool { return second.Err() != nil })
+				if err := second.Err(); !errors.Is(err, ErrNameTaken) || !strings.Contains(err.Error(), first.Addr()) {
+					t.Errorf("the loser's error is %v, want ErrNameTaken with the winner's address", err)
+				}
+				if _, err := second.Lookup("node2", "x"); !errors.Is(err, ErrClosed) || !errors.Is(err, ErrNameTaken) {
+					t.Errorf("Lookup on the loser: got %v, want ErrClosed and ErrNameTaken", err)
+				}
+				testwait.For(t, "the winner counts the conflict", func() bool { return first.Stats().Conflicts == 1 })
+				testwait.For(t, "the winner emits a conflict event", func() bool { return strings.Contains(events.of("node1"), "conflict") })
+				converge(t, first, third, fourth)
+			})
+		})
+	}
 }
 
 // The second node to start has the lower epoch, because its clock is behind.
@@ -108,14 +103,14 @@ func TestStaleRecordIsNoConflict(t *testing.T) {
 	})
 }
 
-// A node may raise its epoch above a few stale records, but two nodes that cannot reach each other must not outbid
+// A node may raise its epoch a few times, but two nodes that cannot reach each other must not outbid
 // each other forever.
 func TestEpochRaisesAreBounded(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		n := start(t, "node1", withEpoch(1000))
 		for i := range maxRaises + 1 {
-			other := testRecord("node1", uint64(i+1), uint64(2000+1000*i), Alive)
-			cause := n.conflicts.resolve(other, false)
+			other := testRecord("node1", 1, uint64(2000+1000*i), Alive)
+			cause := n.conflicts.resolve(other, wire.NoAnswer)
 			if stays := cause == nil; stays != (i < maxRaises) {
 				t.Errorf("conflict %d: resolve = %v, want nil only for the first %d", i, cause, maxRaises)
 			}
@@ -201,6 +196,7 @@ func TestOthersLogConflict(t *testing.T) {
 				for i := range 4 {
 					newer := start(t, "web")
 					join(t, newer, start(t, fmt.Sprint("peer", i))) // a newcomer would be refused
+					newer.conflicts.noteReplaced(old.instance)
 					join(t, newer, old)
 					time.Sleep(2 * logInterval)
 					if !log.has("WARN", "same name", old.Addr(), newer.Addr()) || log.has("gossip keys") || log.has(mlnet.ErrThirdParty.Error()) {

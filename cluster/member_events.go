@@ -25,8 +25,8 @@ const (
 	EventLeft EventType = "left"
 	// EventFailed means that the member stopped responding, or that its certificate is no longer valid.
 	EventFailed EventType = "failed"
-	// EventConflict means that Member is running under this node's name, and that both have peers. The node with the
-	// lower epoch stops.
+	// EventConflict means that Member is running under this node's name, and that both have peers. One of the two
+	// stops with [ErrNameTaken].
 	EventConflict EventType = "conflict"
 	// EventLagged means that the reader was too slow and the oldest events were dropped.
 	EventLagged EventType = "lagged"

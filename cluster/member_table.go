@@ -255,7 +255,7 @@ func (n *Node) noteGoodbyeLocked(key string) {
 	r := n.table.Get(key)
 	n.liveness.stopLocked(r)
 	if winner := n.table.Current(r.Name); !r.Observer && r.Name != n.name && winner.Addr != r.Addr {
-		n.quiet.Line("conflict "+r.Name, slog.LevelWarn, "two nodes ran under the same name, and the older one has stopped; give each node a unique name",
+		n.quiet.Line("conflict "+r.Name, slog.LevelWarn, "two nodes ran under the same name, and the older one has stopped; unless it was being replaced, give each node a unique name",
 			"peer", r.Name, "addr", winner.Addr.String(), "stopped", r.Addr.String())
 	}
 	// Inject a leave message into the local memberlist, because the one that the peer gossips can be lost when many

@@ -95,7 +95,9 @@ func (n *Node) surrender(cause error) {
 	go func() { // Close and Leave wait for this goroutine through n.done
 		// Let members learn of the newer instance first, so that they see a conflict rather than a node that left.
 		const headStart = 3 // gossip intervals
-		await.Sleep(n.goodbye, headStart*n.settings.gossipInterval())
+		if n.conflicts.outranked() {
+			await.Sleep(n.goodbye, headStart*n.settings.gossipInterval())
+		}
 		n.sayGoodbye(n.goodbye, n.goodbyeTime(n.goodbye))
 		n.tearDown()
 	}()

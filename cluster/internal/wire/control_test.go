@@ -34,12 +34,12 @@ func formats() map[string]format {
 	const portHex = "0000000000000007" + "0102" + "01"
 	return map[string]format{
 		"port":    {port, parser(ParsePort), portHex},
-		"check":   {Check{addr, token, time.Second, ""}, parser(ParseCheck), addrHex + tokenHex + "03e8"},
+		"check":   {Check{addr, token, time.Second, "", Rival{}}, parser(ParseCheck), addrHex + tokenHex + "03e8"},
 		"checked": {Checked{"a", addr, PortRefused}, parser(ParseChecked), "0161" + addrHex + "03"},
-		"query":   {Query{"a", true, 7, 258, ViewMember{Instance{"b", 8}, addr}}, parser(ParseQuery),
+		"query": {Query{"a", true, 7, 258, ViewMember{Instance{"b", 8}, addr}}, parser(ParseQuery),
 			"000000" + strings.Repeat("00", len(Token{})) + "0000" + "00" + "0161" + "01" + "0000000000000007" + atHex + "0000000000000008" + "0162" + addrHex},
-		"view": {View{true, false, []ViewMember{{Instance{"a", 7}, addr}}, []netip.AddrPort{addr}, 2, true, 7, true, addr}, parser(ParseView),
-			"01" + "00" + "01" + "0000000000000007" + "0161" + addrHex + "01" + addrHex + "00000002" + "01" + "0000000000000007" + "01" + addrHex},
+		"view": {View{true, false, []ViewMember{{Instance{"a", 7}, addr}}, []netip.AddrPort{addr}, 2, true, 7, true, addr, 258}, parser(ParseView),
+			"01" + "00" + "01" + "0000000000000007" + "0161" + addrHex + "01" + addrHex + "00000002" + "01" + "0000000000000007" + "01" + addrHex + atHex},
 		"departed": {Departed{"a", DepartedLeft, time.Second, addr, []byte("r"), []byte("c")}, parser(ParseDeparted),
 			"0161" + "01" + "000003e8" + addrHex + "000172" + "000163"},
 		"hello":   {Hello{2 * time.Second, []byte("r"), Level}, parser(ParseHello), "07d0" + "000172" + "02"},
@@ -64,7 +64,7 @@ func TestFormatsOfFrames(t *testing.T) {
 		if got, err := f.parse(append(b, "\x00a later field"...)); err != nil || !reflect.DeepEqual(got, f.value) {
 			t.Errorf("%s: parsed %+v, %v; want %+v", name, got, err, f.value)
 		}
-		optional := map[string][]int{"hello": {1}, "welcome": {1}, "view": {16, 17}, "query": {33}}[name] // bytes that may be omitted
+		optional := map[string][]int{"hello": {1}, "welcome": {1}, "view": {24, 25}, "query": {33}}[name] // bytes that may be omitted
 		for n := 1; n < len(b); n++ {
 			if _, err := f.parse(b[:n]); (err == nil) != slices.Contains(optional, len(b)-n) {
 				t.Errorf("%d of %d bytes of %s: got the error %v", n, len(b), name, err)
@@ -74,7 +74,7 @@ func TestFormatsOfFrames(t *testing.T) {
 }
 
 func TestKeyOfACheckIsOptional(t *testing.T) {
-	for _, c := range []Check{{}, {Key: "a~1"}} {
+	for _, c := range []Check{{}, {Key: "a~1"}, {Key: "a~1", Rival: Rival{2, 3, time.Hour, netip.MustParseAddrPort("10.0.0.1:7946")}}} {
 		if got, err := ParseCheck(c.Append(nil)); err != nil || got != c {
 			t.Errorf("%+v: the round trip gave %+v, %v", c, got, err)
 		}

@@ -50,7 +50,8 @@ func ParseQuery(b []byte) (Query, error) {
 const MaxViewEntries = 64
 
 // View answers a Query. It is encoded as two flags (1 byte each), a count (1) and that many ViewMembers, a count (1)
-// and that many addresses, Departed (4), and optionally IsStranded (1), Instance (8), IsNewcomer (1) and Holder.
+// and that many addresses, Departed (4), and optionally IsStranded (1), Instance (8), IsNewcomer (1), Holder and
+// Replaced (8).
 type View struct {
 	KnowsAsker bool             // a node with the requester's name is or was in this cluster
 	HasJoined  bool             // the responding node has joined one of its seeds, or is doing so
@@ -61,6 +62,7 @@ type View struct {
 	Instance   uint64           // the responding node's
 	IsNewcomer bool             // the responding node has met no other node since it started
 	Holder     netip.AddrPort   // the running node that has the name that the requester claims, if any
+	Replaced   uint64           // the instance that had that name, if it is down, shutting down or not answering
 }
 
 type ViewMember struct {
@@ -78,7 +80,8 @@ func (v View) Append(b []byte) []byte {
 		b = appendAddr(b, addr)
 	}
 	b = appendBool(binary.BigEndian.AppendUint32(b, v.Departed), v.IsStranded)
-	return appendAddr(appendBool(binary.BigEndian.AppendUint64(b, v.Instance), v.IsNewcomer), v.Holder)
+	b = appendAddr(appendBool(binary.BigEndian.AppendUint64(b, v.Instance), v.IsNewcomer), v.Holder)
+	return binary.BigEndian.AppendUint64(b, v.Replaced)
 }
 
 func ParseView(b []byte) (View, error) {
@@ -98,7 +101,7 @@ func ParseView(b []byte) (View, error) {
 	v.Departed = uint32(r.number(4))
 	v.IsStranded = len(r.b) > 0 && r.number(1) == 1
 	if len(r.b) > 0 {
-		v.Instance, v.IsNewcomer, v.Holder = r.number(8), r.number(1) == 1, r.addr()
+		v.Instance, v.IsNewcomer, v.Holder, v.Replaced = r.number(8), r.number(1) == 1, r.addr(), r.number(8)
 	}
 	return result(r, v)
 }

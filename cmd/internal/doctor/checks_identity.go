@@ -82,7 +82,7 @@ func duplicateNames(e *evidence) (found []Finding) {
 		f := Finding{
 			Result: Fail, Nodes: []string{n.Name}, Since: e.local(n, c.Time),
 			Title: "Two nodes ran under the name " + name(n.Name),
-			Why:   fmt.Sprintf("The node at %s took over the name from the one at %s, which then stops.", name(n.Addr), name(c.Addr)),
+			Why:   fmt.Sprintf("The node at %s kept the name, and the one at %s stopped.", name(n.Addr), name(c.Addr)),
 			Do:    "Restart one of them with a different name:", Command: "parley agent --name NEW-NAME",
 		}
 		switch pattern := e.patternOf(n.Name); {

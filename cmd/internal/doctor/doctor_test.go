@@ -120,7 +120,7 @@ func (s *site) mergeTwins(options ...option) {
 	time.Sleep(time.Second)
 	s.start(4, options...)
 	s.start(5, options...)
-	_, err := s.nodes[5].Cluster.Join(s.Context(), s.nodes[1].Addr())
+	_, err := s.nodes[4].Cluster.Join(s.Context(), s.nodes[1].Addr())
 	s.check(err)
 }
 
@@ -271,8 +271,8 @@ var faults = []struct {
 		s.up(5, on(3, func(c *parley.Config) { c.Seeds = append(c.Seeds, "127.1.0.99") }))
 		time.Sleep(10 * time.Second)
 	}, `WARN seed The seed 127.1.0.99 of node3 does not respond`},
-	{"one name twice", 0, func(s *site) { s.mergeTwins() }, `FAIL name_twice .* node3 .* 127.1.0.5:7946 .* 127.1.0.3:7946`},
-	{"one identity twice", 0, func(s *site) { s.mergeTwins(s.secured) }, `FAIL name_twice .* node3 .* 127.1.0.5:7946 .* 127.1.0.3:7946.* cloned.* parley ca issue NEW-NAME`},
+	{"one name twice", 0, func(s *site) { s.mergeTwins() }, `FAIL name_twice .* node3 .* 127.1.0.3:7946 .* 127.1.0.5:7946`},
+	{"one identity twice", 0, func(s *site) { s.mergeTwins(s.secured) }, `FAIL name_twice .* node3 .* 127.1.0.3:7946 .* 127.1.0.5:7946.* cloned.* parley ca issue NEW-NAME`},
 	{"no listener", 0, func(s *site) {
 		s.up(5)
 		_ = s.nodes[2].Mail.Send(s.Context(), "node4", "oders", nil)

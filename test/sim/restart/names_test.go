@@ -5,6 +5,7 @@ package restart
 import (
 	"context"
 	"errors"
+	"fmt"
 	"net/netip"
 	"slices"
 	"strings"
@@ -16,6 +17,7 @@ import (
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/testutil/simnet"
+	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
 // roles lists the options of the cluster, and the additional ones of a name's first and second node.
@@ -113,6 +115,63 @@ func TestNewcomerStopsWhenTheClusterDialsIt(t *testing.T) {
 	})
 }
 
+func TestDuplicateThatFirstMeetsAFreshNodeStops(t *testing.T) {
+	withTwoOfOneName(t, func(t *testing.T, w *world, others []*machine, first, second *machine) {
+		for i := range 10 { // as under a supervisor, and more often than a node raises its epoch for one rival
+			fresh := w.newMachine(fmt.Sprint("fresh", i))
+			if first.identity != "" {
+				withFiles(fresh)
+			}
+			fresh.start()
+			second.cfg.RetryJoin = []string{fresh.addr.String()}
+			second.start()
+			if i%2 == 0 {
+				must(t, fresh.RetryJoin(others[0].addr.String()))
+			} else {
+				_, _ = second.Join(t.Context(), others[0].addr.String())
+				must(t, fresh.RetryJoin(others[0].addr.String()))
+			}
+			w.within(5*time.Second, "one node stops", func() bool { return first.Err() != nil || second.Err() != nil })
+			if err := second.Err(); !errors.Is(err, cluster.ErrNameTaken) || !strings.Contains(err.Error(), first.Addr()) {
+				t.Fatalf("got the errors %v and %v, want only the second node to stop", first.Err(), err)
+			}
+			w.within(time.Second, "the members list the first node", func() bool {
+				return !slices.ContainsFunc(others, func(m *machine) bool {
+					listed, _ := m.Member("db")
+					return listed.Status != cluster.Alive || listed.Instance != first.Instance()
+				})
+			})
+			w.awaitUnited(15*time.Second, append(others, first, fresh)...)
+			second.kill()
+			fresh.leave()
+		}
+	})
+}
+
+func TestDuplicateBehindARandomBalancerStops(t *testing.T) {
+	for run := range testwait.Size(8, 200) {
+		t.Run(fmt.Sprint(run), func(t *testing.T) {
+			simulate(t, func(t *testing.T, w *world) {
+				options := [][]option{nil, {withFiles}}[run%2]
+				all := w.cluster(2, options...)
+				fresh, twin := w.newMachine("fresh", append(options, retryingBalancer)...), w.newMachine("n2", retryingBalancer)
+				twin.identity = all[1].identity
+				w.balanceRandomly(testwait.Rand(t.Name()), all[0], all[1], fresh, twin)
+				w.net.Add(simnet.Fault{Latency: 5 * time.Millisecond, Hits: func(_, _ netip.Addr) bool { return true }})
+				var wg sync.WaitGroup
+				wg.Go(fresh.start)
+				wg.Go(func() { _ = twin.tryStart() })
+				wg.Wait()
+				time.Sleep(2 * time.Minute)
+				if err := all[1].Err(); err != nil {
+					t.Fatalf("the original stopped: %v", err)
+				}
+				wantOneOf(w, []*machine{all[0], fresh}, all[1], twin)
+			})
+		})
+	}
+}
+
 func TestReplacementIsListedWithinFiveSeconds(t *testing.T) {
 	for how, stop := range map[string]func(w *world, first, second *machine){
 		"killed":       func(_ *world, m, _ *machine) { m.kill() },
@@ -148,6 +207,9 @@ func TestOneOfTwoNodesRemainsAfterAPartition(t *testing.T) {
 		heal()
 		time.Sleep(time.Minute)
 		wantOneOf(w, others, first, second)
+		if second.Err() != nil && first.cfg.Leaf != cluster.LeafAlways && second.cfg.Leaf != cluster.LeafAlways {
+			t.Errorf("the replacement stopped: %v", second.Err())
+		}
 	})
 }
 

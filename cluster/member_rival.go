@@ -1,0 +1,114 @@
+package cluster
+
+import (
+	"context"
+	"fmt"
+	"net/netip"
+	"slices"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster/internal/mlnet"
+	"github.com/parley-mesh/parley/cluster/internal/roster"
+	"github.com/parley-mesh/parley/cluster/internal/wire"
+)
+
+// Of two running instances with one name, the one that has run longer stays, unless the other has replaced it while it
+// was down or did not answer. Uptimes are compared instead of epochs, because a duplicate's clock may be behind.
+//
+// Either instance may ask the other, but only the higher-ranked one decides, and it never changes its decision. The
+// lower-ranked one stops unless it hears that the other is stopping. Exactly one therefore remains, even with a node at
+// commit 7218594, all of whose answers count as wire.Connected.
+
+// askRival returns wire.NoAnswer if other is not running, and otherwise the outcome that it reports.
+func (c *conflicts) askRival(ctx context.Context, other *roster.Record, timeout time.Duration) (outcome byte) {
+	n := c.node
+	if !other.Alive() || !other.Leaf && n.isSelf(other.Addr) || !n.liveness.isRunning(ctx, other, timeout) {
+		return wire.NoAnswer
+	}
+	self := wire.Rival{Instance: n.instance, Epoch: n.Epoch(), Uptime: time.Since(c.started), Addr: n.address()}
+	outcome, err := n.joiner.askInstance(ctx, n.dialer.directPath(other), other, self, n.settings.profile.dial)
+	switch {
+	case err != nil && !isRefusal(err):
+		return wire.NoAnswer
+	case outcome == wire.Older, outcome == wire.Leaving, outcome == wire.Yielded:
+		return outcome
+	}
+	return wire.Connected
+}
+
+// answerCheck returns the outcome of a check of this node's own key. rival is zero unless askRival sent the check.
+func (c *conflicts) answerCheck(stream *mlnet.ControlStream, rival wire.Rival) (outcome byte) {
+	n := c.node
+	isRival := rival.Instance != 0
+	if isRival && n.identity != nil {
+		peer, err := n.identity.Peer(stream.TLS)
+		isRival = err == nil && peer.Name == n.name
+	}
+	other := &roster.Record{Name: n.name, Instance: rival.Instance, Epoch: rival.Epoch, Addr: rival.Addr, Status: roster.Alive}
+	outranked, uptime := other.Supersedes(n.record(n.key)), time.Since(c.started)
+	switch {
+	case n.joiner.isReleased.Load(), n.stopping():
+		return wire.Leaving
+	case !isRival:
+		return wire.Connected
+	case !outranked && !c.keepsName(other, rival.Uptime > uptime):
+		return wire.Yielded
+	}
+	c.report(other)
+	if outranked && uptime > rival.Uptime {
+		return wire.Older
+	}
+	return wire.Connected
+}
+
+// report emits the event and logs the warning about a running rival, unless it has just done so.
+func (c *conflicts) report(other *roster.Record) {
+	n := c.node
+	if c.reported.Swap(other.Instance) == other.Instance {
+		return
+	}
+	n.count(&n.stats.Conflicts)
+	n.mu.Lock()
+	n.view.emitLocked(EventConflict, other)
+	n.mu.Unlock()
+	n.log.Warn("another running node has this node's name, so one of the two will stop", "addr", other.Addr.String(), "epoch", other.Epoch, "advice", c.advice())
+}
+
+// keepsName decides whether this node keeps its name against other, and stops this node if it does not.
+func (c *conflicts) keepsName(other *roster.Record, isOtherOlder bool) bool {
+	n := c.node
+	n.mu.Lock()
+	yields := isOtherOlder && !c.replaced[other.Instance] && !n.joiner.isReleased.Swap(true)
+	keeps := !n.joiner.isReleased.Load()
+	if keeps {
+		c.replaced[other.Instance] = true
+	}
+	n.mu.Unlock()
+	if yields {
+		_ = c.yield(other.Addr)
+	}
+	return keeps
+}
+
+func (c *conflicts) noteReplaced(instance uint64) {
+	c.node.mu.Lock()
+	defer c.node.mu.Unlock()
+	c.replaced[instance] = true
+}
+
+// isContested reports whether this node may yet have to stop for another instance.
+func (c *conflicts) isContested() bool {
+	others := c.otherInstances()
+	c.node.mu.RLock()
+	defer c.node.mu.RUnlock()
+	return slices.ContainsFunc(others, func(r *roster.Record) bool { return !c.replaced[r.Instance] || r.Supersedes(c.node.selfLocked()) })
+}
+
+// yield stops this node in favor of the running node at holder, and returns the reason.
+func (c *conflicts) yield(holder netip.AddrPort) error {
+	n := c.node
+	err := fmt.Errorf("cluster: %w: %s belongs to the running node at %v, so this node at %s cannot use the name; "+
+		"to replace that node, stop it first; otherwise, %s", ErrNameTaken, n.name, holder, n.Addr(), c.advice())
+	n.surrender(err)
+	return err
+}
