@@ -76,8 +76,8 @@ func (c *conflicts) resolveAll(ctx context.Context) error {
 	}
 	maps.DeleteFunc(c.resolved, func(key string, _ uint64) bool { return !n.record(key).Alive() })
 	for _, other := range c.otherInstances() {
-		if epoch, ok := c.resolved[other.Key]; ok && epoch == other.Epoch || n.stopping() {
-			continue
+		if epoch, ok := c.resolved[other.Key]; ok && epoch == other.Epoch || n.stopping() || n.joiner.isReleased.Load() {
+			continue // a node that is shutting down does not contest its name, and may finish its work
 		}
 		timeout := n.settings.profile.retryDial
 		if other.Supersedes(n.record(n.key)) {

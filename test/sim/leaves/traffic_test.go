@@ -299,7 +299,7 @@ func TestNewLeafReplacesOneThatIsShuttingDown(t *testing.T) {
 		s := w.site()
 		friend.Of(s.a.Cluster).ReleaseName()
 		newer := w.leaf("a")
-		w.within(10*time.Second, "the older one stops", func() bool { return errors.Is(s.a.Cluster.Err(), cluster.ErrNameTaken) })
+		must(t, s.a.Cluster.Leave(t.Context()))
 		s.a.process.Kill()
 		w.settle()
 		must(t, s.b.Mail.Send(t.Context(), "a", "to", []byte("newer")))

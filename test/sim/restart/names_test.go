@@ -178,7 +178,6 @@ func TestReplacementIsListedWithinFiveSeconds(t *testing.T) {
 		"same address": func(_ *world, m, second *machine) { m.kill(); second.addr = m.addr },
 		"no power":     func(_ *world, m, _ *machine) { m.process.Host().Power(false); m.kill() },
 		"frozen":       func(_ *world, m, _ *machine) { go m.process.Stall(30 * time.Second) },
-		"draining":     func(_ *world, m, _ *machine) { friend.Of(m.Node).ReleaseName() },
 		"partitioned":  func(w *world, m, _ *machine) { time.AfterFunc(30*time.Second, w.partition(m)) },
 	} {
 		t.Run(how, func(t *testing.T) {
@@ -196,6 +195,22 @@ func TestReplacementIsListedWithinFiveSeconds(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestReplacedNodeFinishesShuttingDown(t *testing.T) {
+	withTwoOfOneName(t, func(t *testing.T, w *world, others []*machine, first, second *machine) {
+		friend.Of(first.Node).ReleaseName()
+		second.start()
+		w.awaitUnited(5*time.Second, append(others, second)...)
+		time.Sleep(40 * time.Second)
+		must(t, first.Err())
+		first.leave()
+		time.Sleep(10 * time.Second)
+		w.awaitUnited(0, append(others, second)...)
+		if log := w.log.String(); strings.Contains(log, "advice") || strings.Contains(log, "level=ERROR") {
+			t.Error("a node logged an error or advice")
+		}
+	})
 }
 
 func TestOneOfTwoNodesRemainsAfterAPartition(t *testing.T) {
