@@ -9,6 +9,7 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/mlnet"
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/net/sockerr"
+	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 )
 
 // Each step of a join opens its own connection, which a load balancer may send to a dead backend or back to this node.
@@ -24,7 +25,7 @@ func (loopedBackError) Error() string        { return errNoOtherNode.Error() }
 func (loopedBackError) Is(target error) bool { return target == ErrSelf }
 
 // errNoOtherNode replaces errLoopedBack in a seed's status, where ErrSelf would mean that no other node is expected.
-var errNoOtherNode = errors.New("has led only to this node so far")
+var errNoOtherNode = errors.New(wiretext.LedToSelf + " so far")
 
 // joinProgress is shared by the steps of one join at one address.
 type joinProgress struct {

@@ -90,8 +90,12 @@ func (c *conflicts) resolveAll(ctx context.Context) error {
 		}
 		c.resolved[other.Key] = other.Epoch
 		if reason := c.resolve(other, outcome); reason != nil {
-			n.surrender(fmt.Errorf("cluster: %w: %s now belongs to the node at %v (epoch %d), not to this node at %s (epoch %d, %v); %s",
-				ErrNameTaken, n.name, other.Addr, other.Epoch, n.Addr(), n.Epoch(), reason, c.advice()))
+			advice := c.advice()
+			if n.identity != nil {
+				advice += ". Then restart the original if it has stopped"
+			}
+			n.surrender(other.Addr, fmt.Errorf("cluster: %w: %s now belongs to the node at %v (epoch %d), not to this node at %s (epoch %d, %v); %s",
+				ErrNameTaken, n.name, other.Addr, other.Epoch, n.Addr(), n.Epoch(), reason, advice))
 		}
 	}
 	return context.Cause(n.ctx)
@@ -113,7 +117,7 @@ func (c *conflicts) advice() string {
 		if grant, _ := holder.State().GrantOf(cert.Serial()); charter.IsPattern(grant.Name) {
 			return fmt.Sprintf("this name comes from the invitation for %s, so two machines have the same host name, or a disk was cloned. "+
 				`On the newer machine, stop the node, delete its identity and data (on this machine: %s), and join again with that invitation and "--name NEW-NAME", `+
-				"an unused name that matches the pattern. Then restart the other node if it has stopped", grant.Name, files)
+				"an unused name that matches the pattern", grant.Name, files)
 		}
 	}
 	newIdentity := `give it the identity from "parley ca issue NEW-NAME"`
@@ -121,7 +125,7 @@ func (c *conflicts) advice() string {
 		newIdentity = `join it with the invitation from "parley ca invite NEW-NAME"`
 	}
 	return fmt.Sprintf("both nodes have a certificate for this name, which happens when a disk is cloned or an identity is copied. "+
-		"On the copy, stop the node, delete its identity and data (on this machine: %s), and %s. Then restart the original if it has stopped", files, newIdentity)
+		"On the copy, stop the node, delete its identity and data (on this machine: %s), and %s", files, newIdentity)
 }
 
 // resolve acts on the outcome of askRival. It returns the reason why this node has lost its name to other, or nil.

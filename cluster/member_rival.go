@@ -109,6 +109,6 @@ func (c *conflicts) yield(holder netip.AddrPort) error {
 	n := c.node
 	err := fmt.Errorf("cluster: %w: %s belongs to the running node at %v, so this node at %s cannot use the name; "+
 		"to replace that node, stop it first; otherwise, %s", ErrNameTaken, n.name, holder, n.Addr(), c.advice())
-	n.surrender(err)
+	n.surrender(holder, err)
 	return err
 }

@@ -6,6 +6,7 @@ import (
 	"context"
 	"encoding/binary"
 	"fmt"
+	"net/netip"
 	"slices"
 	"time"
 
@@ -85,14 +86,14 @@ func (n *Node) Close() error {
 	return nil
 }
 
-// surrender stops the node because another node owns its name. It sends a goodbye for this instance only, so that
+// surrender stops the node because the node at holder owns its name. It sends a goodbye for this instance only, so that
 // members do not have to detect its failure.
-func (n *Node) surrender(cause error) {
+func (n *Node) surrender(holder netip.AddrPort, cause error) {
 	if !n.stop(cause) {
 		return
 	}
-	n.log.Error("stopping", "err", cause)
-	go func() { // Close and Leave wait for this goroutine through n.done
+	n.log.Error("stopping, because another node has this node's name", "addr", holder.String()) // Node.Err has the details
+	go func() {                                                                                 // Close and Leave wait for this goroutine through n.done
 		// Let members learn of the newer instance first, so that they see a conflict rather than a node that left.
 		const headStart = 3 // gossip intervals
 		if n.conflicts.outranked() {

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"net/netip"
 	"os"
 	"regexp"
 	"slices"
@@ -267,6 +268,10 @@ var faults = []struct {
 	{"seed", 0, func(s *site) {
 		s.up(5, on(3, func(c *parley.Config) { c.Seeds = append(c.Seeds, "127.1.0.1:7964") }))
 	}, `WARN seed The seed 127.1.0.1:7964 of node3 does not respond .* refused`},
+	{"seed that leads to the node itself", 0, func(s *site) {
+		s.net.Balance(netip.MustParseAddrPort("127.2.0.1:7946"), cluster.DefaultPort, s.net.Start(netip.MustParseAddr("127.1.0.1")).Host())
+		s.start(1, on(1, func(c *parley.Config) { c.Seeds = []string{"127.2.0.1:7946"} }))
+	}, `FAIL seed The seed 127.2.0.1:7946 of node1 has led only to .* other nodes behind .* --advertise`},
 	{"silent seed", 0, func(s *site) {
 		s.up(5, on(3, func(c *parley.Config) { c.Seeds = append(c.Seeds, "127.1.0.99") }))
 		time.Sleep(10 * time.Second)

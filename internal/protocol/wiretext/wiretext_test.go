@@ -50,6 +50,7 @@ func TestTextsAreUnchanged(t *testing.T) {
 		{ResultForbidden, "to read the result, ", "api.Job.isDenied"},
 		{PeerRefused, "is refused: ", "doctor.isRevokedSeed"},
 		{HandshakeStalled, "the handshake stalled", "doctor.interference"},
+		{LedToSelf, "has led only to this node", "doctor.unresponsiveSeeds"},
 		{CaptivePortal, "a captive portal", "doctor.interference"},
 		{Proxy, "the proxy ", "doctor.interference"},
 		{ProxyProtocol, "a load balancer sends the PROXY protocol, which nodes do not read; turn that off for the gossip port", "doctor.interference"},

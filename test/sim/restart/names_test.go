@@ -87,6 +87,18 @@ func TestNewcomerWithARunningNameStops(t *testing.T) {
 	})
 }
 
+func TestRefusedNewcomerIsToldOnceAndOnlyAboutItself(t *testing.T) {
+	withTwoOfOneName(t, func(t *testing.T, w *world, _ []*machine, _, second *machine) {
+		err := second.tryStart()
+		if !errors.Is(err, cluster.ErrNameTaken) || strings.Contains(err.Error(), "restart") {
+			t.Errorf("got %v, want ErrNameTaken without the advice to restart the other node", err)
+		}
+		if strings.Contains(w.log.String(), cluster.ErrNameTaken.Error()) {
+			t.Error("the log repeats the error")
+		}
+	})
+}
+
 func TestNewcomerStopsWhenItsSeedAnswersLater(t *testing.T) {
 	withTwoOfOneName(t, func(t *testing.T, w *world, others []*machine, first, second *machine) {
 		defer wantNoEventsAbout(t, "db", others...)()
