@@ -161,7 +161,7 @@ func TestDuplicateThatFirstMeetsAFreshNodeStops(t *testing.T) {
 }
 
 func TestDuplicateBehindARandomBalancerStops(t *testing.T) {
-	for run := range testwait.Size(8, 200) {
+	for run := range testwait.Size(24, 200) {
 		t.Run(fmt.Sprint(run), func(t *testing.T) {
 			simulate(t, func(t *testing.T, w *world) {
 				options := [][]option{nil, {withFiles}}[run%2]
