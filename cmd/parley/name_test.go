@@ -49,7 +49,7 @@ func TestAgentOnAClonedDiskExits(t *testing.T) {
 func TestSecondMachineWithAHostNameExits(t *testing.T) {
 	h := newHost(t)
 	h.initCluster("node1")
-	invitation := h.invitation("worker-*")
+	invitation := h.invitationFile("worker-*")
 	h.invited("first", invitation, "--name", "worker-1")
 	h.refusedForItsName("--name NEW-NAME", "agent", "--data-dir", "second", "--join", invitation, "--name", "worker-1")
 
