@@ -171,6 +171,7 @@ var securityClaims = map[string][]string{
 		"broadcast.TestForgedGossip", "cmd/parley.TestGossipKeysRotateWhileNodesRun",
 	},
 	"Impersonation": {
+		"cluster.TestOnlyANodeWithTheSameCertifiedNameCountsAsARival",
 		"unicast.TestForgedSenderNameIsRejected", "unicast.TestMessageIDOfAnotherNodeGivesNoAccess", "unicast.TestStreamIDsOfOthers",
 		"broadcast.TestForgedGossip", "sp.TestNamedConnectionsAreAuthenticated",
 	},
