@@ -27,25 +27,22 @@ func (j *joiner) isNewcomer() bool { return !j.node.view.hasMetPeer() && !j.node
 // ReleaseName lets a newcomer take the name while this node is still shutting down.
 func (a nodeAPI) ReleaseName() { a.n.joiner.isReleased.Store(true) }
 
-// answerClaim returns the address of the running node that has the asker's name, or else the listed instance that the
-// asker replaces. Both are zero for an unknown name.
-func (j *joiner) answerClaim(q wire.Query) (holderAddr netip.AddrPort, replaced uint64) {
+// answerClaim returns the address of the running node that has the asker's name, or else whether the asker
+// replaces a node that the cluster knows.
+func (j *joiner) answerClaim(q wire.Query) (holderAddr netip.AddrPort, wasFreed bool) {
 	n := j.node
 	asker := &roster.Record{Instance: q.Instance, Epoch: q.Epoch}
 	isJoining := j.seedJoins.Load() > 0 || n.checkJoined() != nil
 	if q.Asker == n.name && j.isNewcomer() && isJoining && n.record(n.key).Supersedes(asker) {
 		// Two newcomers that dial each other must not both stop. The asker started first, and will tell this node to.
-		return netip.AddrPort{}, 0
-	}
-	if r := n.current(q.Asker); r != nil && !r.Presumed {
-		replaced = r.Instance
+		return netip.AddrPort{}, false
 	}
 	holder := j.findHolder(n.ctx, q.Asker, q.Instance)
 	if holder == nil {
-		return netip.AddrPort{}, replaced
+		return netip.AddrPort{}, n.current(q.Asker) != nil
 	}
 	n.quiet.Warn("refused a node whose name belongs to a running node", "peer", holder.Name, "addr", holder.Addr.String())
-	return holder.Addr, 0
+	return holder.Addr, false
 }
 
 // findHolder returns the listed instance of name if it is not the given one, answers a probe, and is not shutting down.

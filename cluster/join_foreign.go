@@ -254,7 +254,7 @@ func (j *joiner) answerQuery(conn *control.Conn, q wire.Query) error {
 	view := wire.View{HasJoined: j.hasJoinedSeed() || isJoining, Seeds: pick(j.seedAddresses(), wire.MaxViewEntries)}
 	j.yieldIfRunning(q.Holder)
 	if q.Instance != 0 {
-		view.Holder, view.Replaced = j.answerClaim(q)
+		view.Holder, view.NameWasFreed = j.answerClaim(q)
 	}
 	view.Instance, view.IsNewcomer = n.instance, j.isNewcomer()
 	members := n.gossipers()

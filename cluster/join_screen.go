@@ -55,7 +55,9 @@ func (j *joiner) screen(ctx context.Context, addr netip.AddrPort, t *redial.Targ
 			return false, fmt.Errorf("the node there has the name %s, which belongs to the running node at %v; rename or stop it", holder.Name, holder.Addr)
 		}
 	}
-	n.conflicts.noteReplaced(result.view.Replaced)
+	if result.view.NameWasFreed {
+		n.conflicts.isSuccessor.Store(true)
+	}
 	mlnet.Restart(ctx)
 	return true, nil
 }

@@ -32,6 +32,8 @@ type conflicts struct {
 	// highest is the highest-ranked signed record of another instance that has outranked this node. That instance may
 	// have left since. Node.mu guards the field.
 	highest *roster.Record
+	// isSuccessor is set if the cluster knew this node's name, and had no running node with it, when this node joined.
+	isSuccessor atomic.Bool
 	// replaced is the set of instances from which this node has taken the name. Node.mu guards the field.
 	replaced map[uint64]bool
 
@@ -159,7 +161,7 @@ func (c *conflicts) resolve(other *roster.Record, outcome byte) error {
 		return errors.New("the other node does not respond, but members list it as alive")
 	default:
 		c.raises[other.Key]++
-		n.log.Warn("raised the epoch above that of a stopped or unresponsive instance with this name, which was a duplicate or whose clock was ahead",
+		n.log.Warn("raised the epoch above that of a stopping, stopped or unresponsive instance with this name, which was a duplicate or whose clock was ahead",
 			"addr", addr, "epoch", other.Epoch+1)
 		return c.raiseEpoch(other.Epoch)
 	}

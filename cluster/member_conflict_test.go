@@ -196,7 +196,7 @@ func TestOthersLogConflict(t *testing.T) {
 				for i := range 4 {
 					newer := start(t, "web")
 					join(t, newer, start(t, fmt.Sprint("peer", i))) // a newcomer would be refused
-					newer.conflicts.noteReplaced(old.instance)
+					newer.conflicts.isSuccessor.Store(true)
 					join(t, newer, old)
 					time.Sleep(2 * logInterval)
 					if !log.has("WARN", "same name", old.Addr(), newer.Addr()) || log.has("gossip keys") || log.has(mlnet.ErrThirdParty.Error()) {

@@ -12,8 +12,8 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 )
 
-// Of two running instances with one name, the one that has run longer stays, unless the other has replaced it while it
-// was down or did not answer. Uptimes are compared instead of epochs, because a duplicate's clock may be behind.
+// Of two running instances with one name, the one that has run longer stays, unless the other took the name while its
+// holder was down or did not answer. Uptimes are compared instead of epochs, because a duplicate's clock may be behind.
 //
 // Either instance may ask the other, but only the higher-ranked one decides, and it never changes its decision. The
 // lower-ranked one stops unless it hears that the other is stopping. Exactly one therefore remains, even with a node at
@@ -78,7 +78,7 @@ func (c *conflicts) report(other *roster.Record) {
 func (c *conflicts) keepsName(other *roster.Record, isOtherOlder bool) bool {
 	n := c.node
 	n.mu.Lock()
-	yields := isOtherOlder && !c.replaced[other.Instance] && !n.joiner.isReleased.Swap(true)
+	yields := isOtherOlder && !c.hasReplacedLocked(other) && !n.joiner.isReleased.Swap(true)
 	keeps := !n.joiner.isReleased.Load()
 	if keeps {
 		c.replaced[other.Instance] = true
@@ -90,10 +90,9 @@ func (c *conflicts) keepsName(other *roster.Record, isOtherOlder bool) bool {
 	return keeps
 }
 
-func (c *conflicts) noteReplaced(instance uint64) {
-	c.node.mu.Lock()
-	defer c.node.mu.Unlock()
-	c.replaced[instance] = true
+// Node.mu is held.
+func (c *conflicts) hasReplacedLocked(r *roster.Record) bool {
+	return c.isSuccessor.Load() || c.replaced[r.Instance]
 }
 
 // isContested reports whether this node may yet have to stop for another instance.
@@ -101,7 +100,7 @@ func (c *conflicts) isContested() bool {
 	others := c.otherInstances()
 	c.node.mu.RLock()
 	defer c.node.mu.RUnlock()
-	return slices.ContainsFunc(others, func(r *roster.Record) bool { return !c.replaced[r.Instance] || r.Supersedes(c.node.selfLocked()) })
+	return slices.ContainsFunc(others, func(r *roster.Record) bool { return !c.hasReplacedLocked(r) || r.Supersedes(c.node.selfLocked()) })
 }
 
 // yield stops this node in favor of the running node at holder, and returns the reason.

@@ -38,8 +38,8 @@ func formats() map[string]format {
 		"checked": {Checked{"a", addr, PortRefused}, parser(ParseChecked), "0161" + addrHex + "03"},
 		"query": {Query{"a", true, 7, 258, ViewMember{Instance{"b", 8}, addr}}, parser(ParseQuery),
 			"000000" + strings.Repeat("00", len(Token{})) + "0000" + "00" + "0161" + "01" + "0000000000000007" + atHex + "0000000000000008" + "0162" + addrHex},
-		"view": {View{true, false, []ViewMember{{Instance{"a", 7}, addr}}, []netip.AddrPort{addr}, 2, true, 7, true, addr, 258}, parser(ParseView),
-			"01" + "00" + "01" + "0000000000000007" + "0161" + addrHex + "01" + addrHex + "00000002" + "01" + "0000000000000007" + "01" + addrHex + atHex},
+		"view": {View{true, false, []ViewMember{{Instance{"a", 7}, addr}}, []netip.AddrPort{addr}, 2, true, 7, true, addr, true}, parser(ParseView),
+			"01" + "00" + "01" + "0000000000000007" + "0161" + addrHex + "01" + addrHex + "00000002" + "01" + "0000000000000007" + "01" + addrHex + "01"},
 		"departed": {Departed{"a", DepartedLeft, time.Second, addr, []byte("r"), []byte("c")}, parser(ParseDeparted),
 			"0161" + "01" + "000003e8" + addrHex + "000172" + "000163"},
 		"hello":   {Hello{2 * time.Second, []byte("r"), Level}, parser(ParseHello), "07d0" + "000172" + "02"},
@@ -64,7 +64,7 @@ func TestFormatsOfFrames(t *testing.T) {
 		if got, err := f.parse(append(b, "\x00a later field"...)); err != nil || !reflect.DeepEqual(got, f.value) {
 			t.Errorf("%s: parsed %+v, %v; want %+v", name, got, err, f.value)
 		}
-		optional := map[string][]int{"hello": {1}, "welcome": {1}, "view": {24, 25}, "query": {33}}[name] // bytes that may be omitted
+		optional := map[string][]int{"hello": {1}, "welcome": {1}, "view": {17, 18}, "query": {33}}[name] // bytes that may be omitted
 		for n := 1; n < len(b); n++ {
 			if _, err := f.parse(b[:n]); (err == nil) != slices.Contains(optional, len(b)-n) {
 				t.Errorf("%d of %d bytes of %s: got the error %v", n, len(b), name, err)

@@ -51,18 +51,18 @@ const MaxViewEntries = 64
 
 // View answers a Query. It is encoded as two flags (1 byte each), a count (1) and that many ViewMembers, a count (1)
 // and that many addresses, Departed (4), and optionally IsStranded (1), Instance (8), IsNewcomer (1), Holder and
-// Replaced (8).
+// NameWasFreed (1).
 type View struct {
-	KnowsAsker bool             // a node with the requester's name is or was in this cluster
-	HasJoined  bool             // the responding node has joined one of its seeds, or is doing so
-	Members    []ViewMember     // the first live members, sorted by name
-	Seeds      []netip.AddrPort // the responding node's seeds
-	Departed   uint32           // number of FrameDeparted frames that follow
-	IsStranded bool             // the responding node expects other nodes, and has met none since it started
-	Instance   uint64           // the responding node's
-	IsNewcomer bool             // the responding node has met no other node since it started
-	Holder     netip.AddrPort   // the running node that has the name that the requester claims, if any
-	Replaced   uint64           // the instance that had that name, if it is down, shutting down or not answering
+	KnowsAsker   bool             // a node with the requester's name is or was in this cluster
+	HasJoined    bool             // the responding node has joined one of its seeds, or is doing so
+	Members      []ViewMember     // the first live members, sorted by name
+	Seeds        []netip.AddrPort // the responding node's seeds
+	Departed     uint32           // number of FrameDeparted frames that follow
+	IsStranded   bool             // the responding node expects other nodes, and has met none since it started
+	Instance     uint64           // the responding node's
+	IsNewcomer   bool             // the responding node has met no other node since it started
+	Holder       netip.AddrPort   // the running node that has the name that the requester claims, if any
+	NameWasFreed bool             // the cluster knows that name, and its node is down, shutting down or not answering
 }
 
 type ViewMember struct {
@@ -81,7 +81,7 @@ func (v View) Append(b []byte) []byte {
 	}
 	b = appendBool(binary.BigEndian.AppendUint32(b, v.Departed), v.IsStranded)
 	b = appendAddr(appendBool(binary.BigEndian.AppendUint64(b, v.Instance), v.IsNewcomer), v.Holder)
-	return binary.BigEndian.AppendUint64(b, v.Replaced)
+	return appendBool(b, v.NameWasFreed)
 }
 
 func ParseView(b []byte) (View, error) {
@@ -101,7 +101,7 @@ func ParseView(b []byte) (View, error) {
 	v.Departed = uint32(r.number(4))
 	v.IsStranded = len(r.b) > 0 && r.number(1) == 1
 	if len(r.b) > 0 {
-		v.Instance, v.IsNewcomer, v.Holder, v.Replaced = r.number(8), r.number(1) == 1, r.addr(), r.number(8)
+		v.Instance, v.IsNewcomer, v.Holder, v.NameWasFreed = r.number(8), r.number(1) == 1, r.addr(), r.number(1) == 1
 	}
 	return result(r, v)
 }

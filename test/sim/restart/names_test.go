@@ -240,6 +240,25 @@ func TestOneOfTwoNodesRemainsAfterAPartition(t *testing.T) {
 	})
 }
 
+func TestReplacementKeepsTheNameAfterItsOwnRestart(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		others := w.cluster(3)
+		first := w.run("db", retrying(others[0]))
+		w.awaitUnited(5*time.Second, append(others, first)...)
+		heal := w.partition(first)
+		time.Sleep(time.Minute)
+		second := w.run("db", joining(others[0]))
+		second.leave()
+		second.start()
+		time.Sleep(time.Minute)
+		heal()
+		w.within(time.Minute, "one node stops", func() bool { return first.Err() != nil || second.Err() != nil })
+		if err := second.Err(); err != nil {
+			t.Errorf("the replacement stopped: %v", err)
+		}
+	})
+}
+
 func TestOneOfTwoNewcomersThatDialEachOtherRemains(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		first, second := w.newMachine("db"), w.newMachine("db")
