@@ -172,9 +172,8 @@ func (o Options) Dial(ctx context.Context, hostport string) (net.Conn, error) {
 	if o.Network != nil {
 		return o.Network.DialContext(ctx, hostport)
 	}
-	// Even a private node may dial any user here: its own services go through the Router, so this is another program.
 	nd := net.Dialer{KeepAlive: -1, KeepAliveConfig: o.KeepAlive, Control: socketOptions(0)}
-	return Dial(ctx, nd, underlay.Binding{Addr: o.Binding.Addr}, "tcp"+o.Family, hostport)
+	return Dial(ctx, nd, o.Binding, "tcp"+o.Family, hostport)
 }
 
 // apply sets the socket options on a connection that a Router has made. An option that fails keeps its previous

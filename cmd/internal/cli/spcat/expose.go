@@ -12,7 +12,10 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/cli/command"
 	"github.com/parley-mesh/parley/internal/auth/access"
 	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/friend"
+	"github.com/parley-mesh/parley/internal/net/localuser"
 	"github.com/parley-mesh/parley/internal/text/display"
+	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/sp"
 )
 
@@ -209,7 +212,12 @@ func (x *exposed) watch(ctx context.Context, interval time.Duration) error {
 // probe checks the program once, and offers or withdraws its name. It returns an error
 // only if the failure is permanent.
 func (x *exposed) probe(ctx context.Context) error {
-	err := sp.Probe(ctx, x.localURL, x.role, sp.Config{})
+	var cfg sp.Config
+	friend.Of(&cfg).Binding.Private = wiring.BindingOf(x.dir).Private // a private node would not dial another user's program
+	err := sp.Probe(ctx, x.localURL, x.role, cfg)
+	if errors.As(err, new(*localuser.OtherError)) {
+		return command.Usage("%v", err)
+	}
 	switch {
 	case ctx.Err() != nil:
 	case err == nil && x.offered:
