@@ -80,10 +80,13 @@ func (o *followOptions) follow(ctx context.Context, c *command.Invocation, spec 
 		}
 		if spec.Line != "" {
 			defer exitAtSecondSignal(ctx)()
-		} else {
-			defer exitIfOutputBlocks(ctx, c, o.grace)()
 		}
-		if spec.Line != "" && !o.raw { // the command handles the messages, so standard output is only a log of them
+		switch {
+		case spec.Line == "":
+			defer exitIfOutputBlocks(ctx, c, o.grace)()
+		case o.raw: // the bodies are data, so their reader sets the pace
+			defer exitIfOutputBlocks(ctx, c, o.grace+shell.KillAfter)()
+		default: // the command handles the messages, so standard output is only a log of them
 			defer awaitOutput(ctx, c, c.QueueLog(&c.Stdout, slog.NewTextHandler(c.Stderr, nil)))
 		}
 		f := &follower{AgentOptions: o.AgentOptions, wait: o.wait, call: c}
@@ -177,7 +180,7 @@ func exitIfOutputBlocks(ctx context.Context, c *command.Invocation, grace time.D
 	running, stop := context.WithCancel(context.Background())
 	context.AfterFunc(ctx, func() {
 		if first, ok := errors.AsType[*command.SignalError](context.Cause(ctx)); ok && await.Sleep(running, grace+time.Second) {
-			c.Notice("exiting without printing the remaining messages, because standard output was not read within --grace (%s)", short(grace))
+			c.Notice("exiting without printing the remaining messages, because standard output was not read within %s; see --grace", short(grace))
 			exitImmediately(first.Signal)
 		}
 	})
