@@ -43,7 +43,7 @@ func TestReleasedClients(t *testing.T) {
 		if javascript == nil {
 			javascript = globNames(t, m.Dir, "*.test.js")
 		}
-		disableTests(t, m.Dir, "*.test.js", brokenTests(t, "jstest"), "it(%q", "it.skip(%q")
+		disableTests(t, m.Dir, "*.test.js", brokenTests(t, "jstest"), "t(%q", "t.skip(%q") // both it and test
 		runSuite(t, m, "node", append([]string{"--test"}, javascript...)...)
 	})
 }
