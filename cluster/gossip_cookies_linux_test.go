@@ -1,17 +1,18 @@
 package cluster
 
 import (
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"io"
 	"net"
 	"net/netip"
 	"os"
+	"syscall"
 	"testing"
 	"time"
 
 	"github.com/hashicorp/memberlist"
-	"golang.org/x/net/ipv4"
 
 	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/cluster/internal/wire"
@@ -55,13 +56,16 @@ func TestPrivateNodeIgnoresPacketWithForgedSource(t *testing.T) {
 	socket, err := net.ListenUDP("udp4", net.UDPAddrFromAddrPort(netip.AddrPortFrom(netip.MustParseAddr("127.0.0.78"), member.Port())))
 	must(t, err)
 	defer socket.Close()
-	forged, source := forgedAlive(t, victim, "ghost"), &ipv4.ControlMessage{Src: member.Addr().AsSlice()}
+	header := syscall.Cmsghdr{Level: syscall.IPPROTO_IP, Type: syscall.IP_PKTINFO}
+	header.SetLen(syscall.CmsgLen(syscall.SizeofInet4Pktinfo))
+	source, _ := binary.Append(nil, binary.NativeEndian, header)
+	source, _ = binary.Append(source, binary.NativeEndian, syscall.Inet4Pktinfo{Spec_dst: member.Addr().As4()})
 	send := func(packet []byte) {
-		_, err := ipv4.NewPacketConn(socket).WriteTo(packet, source, net.UDPAddrFromAddrPort(victim.address()))
+		_, _, err := socket.WriteMsgUDPAddrPort(packet, source, victim.address())
 		must(t, err)
 	}
 	before := victim.Stats().PacketsRefused
-	send(forged)
+	send(forgedAlive(t, victim, "ghost"))
 	testwait.For(t, "the packet is refused", func() bool { return victim.Stats().PacketsRefused > before })
 
 	send(append([]byte(victim.settings.cookie), forgedAlive(t, victim, "guest")...))

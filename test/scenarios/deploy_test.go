@@ -252,7 +252,7 @@ func TestBroadcastToAMemberThatIsReplacedBeforeItLeaves(t *testing.T) {
 	simulate(t, func(t *testing.T, c *parleytest.Cluster) {
 		sender := c.Start(parley.Config{Name: "sender"})
 		c.Start(webReplica("steady", nil))
-		c.Start(webReplica("busy", func(ctx context.Context, _ broadcast.Message) error {
+		busy := c.Start(webReplica("busy", func(ctx context.Context, _ broadcast.Message) error {
 			<-ctx.Done()
 			return ctx.Err()
 		}))
@@ -265,6 +265,10 @@ func TestBroadcastToAMemberThatIsReplacedBeforeItLeaves(t *testing.T) {
 			}
 		})
 		time.Sleep(time.Second)
+		grace, cancel := context.WithTimeout(t.Context(), 500*time.Millisecond)
+		t.Cleanup(cancel)
+		wg.Go(func() { _ = busy.Shutdown(grace) }) // it interrupts the handler
+		time.Sleep(100 * time.Millisecond)
 		cfg := c.Config(webReplica("second-host", nil))
 		cfg.Name = "busy"
 		must(t, open(t, cfg).Join(t.Context()))

@@ -62,7 +62,10 @@ func TestLookupDuringAStartWaitsForTheFirstHome(t *testing.T) {
 		w.leaf("device")
 		leaf := w.prepare("leaf", true, func(cfg *parley.Config) { cfg.Cluster.Leaf = cluster.LeafAlways })
 		sent := make(chan error)
-		go func() { sent <- leaf.Mail.Send(t.Context(), "device", "early", nil) }()
+		go func() {
+			time.Sleep(time.Millisecond) // until Join has begun
+			sent <- leaf.Mail.Send(t.Context(), "device", "early", nil)
+		}()
 		if took := timed(func() { must(t, leaf.Join(t.Context())) }); took > time.Second {
 			t.Errorf("the join took %v, want at most 1s", took)
 		}
