@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net/netip"
 	"time"
@@ -80,6 +81,25 @@ func (j *joiner) hasReleased(ctx context.Context, r *roster.Record) bool {
 	outcome, err := j.askInstance(ctx, j.node.dialer.anyPath(r), r, wire.Rival{}, claimTime)
 	return outcome == wire.Leaving || sockerr.Refused(err)
 }
+
+// isDraining reports whether a replaced instance is still finishing its work, which delays its goodbye.
+// A replacement interrupts all calls at once, so concurrent callers share one answer.
+func (j *joiner) isDraining(ctx context.Context, r *roster.Record) bool {
+	n := j.node
+	ctx, cancel := context.WithTimeout(ctx, n.spreadTime())
+	defer cancel()
+	release, err := j.drainChecks.Acquire(ctx, r.Key, 1)
+	if err != nil {
+		return err == errDraining
+	}
+	if outcome, _ := j.askInstance(ctx, n.dialer.anyPath(r), r, wire.Rival{}, n.spreadTime()); outcome == wire.Leaving {
+		err = errDraining
+	}
+	release(err)
+	return err == errDraining
+}
+
+var errDraining = errors.New("the instance is shutting down")
 
 // askInstance sends r a check of its own key, and returns the outcome.
 func (j *joiner) askInstance(ctx context.Context, via mlnet.DialFunc, r *roster.Record, as wire.Rival, timeout time.Duration) (outcome byte, err error) {

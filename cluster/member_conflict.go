@@ -34,7 +34,8 @@ type conflicts struct {
 	highest *roster.Record
 	// isSuccessor is set if the cluster knew this node's name, and had no running node with it, when this node joined.
 	isSuccessor atomic.Bool
-	// replaced is the set of instances from which this node has taken the name. Node.mu guards the field.
+	// replaced is the set of instances from which this node has taken the name. It is never pruned, because a frozen
+	// instance may return at any time. Node.mu guards the field.
 	replaced map[uint64]bool
 
 	resolving chan struct{}     // a lock for the fields below, held during checks

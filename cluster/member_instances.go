@@ -31,6 +31,13 @@ func (a nodeAPI) AwaitServices(ctx context.Context, node string) (since time.Tim
 func (a nodeAPI) HasLeft(ctx context.Context, node string, instance uint64, wait bool) (hasLeft bool) {
 	n, key := a.n, roster.Key(node, instance)
 	deadline := time.Now().Add(n.spreadTime())
+	n.mu.RLock()
+	r := n.table.Get(key)
+	mayBeDraining := wait && r.Alive() && n.isReplacedLocked(r) && !n.table.HasLeft(key)
+	n.mu.RUnlock()
+	if mayBeDraining && n.joiner.isDraining(ctx, r) {
+		return true
+	}
 	n.awaitTable(ctx, func() (until time.Time) {
 		hasLeft = n.table.HasLeft(key)
 		if wait && n.table.Get(key).Alive() {

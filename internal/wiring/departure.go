@@ -28,6 +28,7 @@ type InstanceWatcher interface {
 	AwaitServices(ctx context.Context, node string) (since time.Time)
 
 	// HasLeft reports whether an instance has left gracefully. With wait, if the instance is still listed as alive,
-	// it waits a few gossip intervals for its leave message.
+	// it waits a few gossip intervals for its leave message. An instance that was replaced while it is shutting down
+	// then also counts as having left.
 	HasLeft(ctx context.Context, node string, instance uint64, wait bool) bool
 }

@@ -247,32 +247,38 @@ func TestBroadcastInterruptedAtAMember(t *testing.T) {
 	}
 }
 
-// The new instance interrupts the call before the old instance's leave message arrives.
+// The new instance interrupts the calls before the old instance's leave message arrives.
 func TestBroadcastToAMemberThatIsReplacedBeforeItLeaves(t *testing.T) {
-	simulate(t, func(t *testing.T, c *parleytest.Cluster) {
-		sender := c.Start(parley.Config{Name: "sender"})
-		c.Start(webReplica("steady", nil))
-		busy := c.Start(webReplica("busy", func(ctx context.Context, _ broadcast.Message) error {
-			<-ctx.Done()
-			return ctx.Err()
-		}))
-		var wg sync.WaitGroup
-		defer wg.Wait()
-		wg.Go(func() {
-			r, err := sender.Broadcast.Reliable(t.Context(), "drop", nil)
-			if e, _ := errors.AsType[*unicast.Error](r.Unreached["busy"]); err != nil || e == nil || e.Outcome != unicast.Unknown {
-				t.Errorf("got %+v, %v; want busy unreached with an unknown outcome", r, err)
-			}
+	for _, grace := range []time.Duration{500 * time.Millisecond, 20 * time.Second} {
+		t.Run(grace.String(), func(t *testing.T) {
+			simulate(t, func(t *testing.T, c *parleytest.Cluster) {
+				sender := c.Start(parley.Config{Name: "sender"})
+				c.Start(webReplica("steady", nil))
+				busy := c.Start(webReplica("busy", func(ctx context.Context, _ broadcast.Message) error {
+					<-ctx.Done()
+					return ctx.Err()
+				}))
+				var wg sync.WaitGroup
+				defer wg.Wait()
+				for range 20 {
+					wg.Go(func() {
+						r, err := sender.Broadcast.Reliable(t.Context(), "drop", nil)
+						if e, _ := errors.AsType[*unicast.Error](r.Unreached["busy"]); err != nil || e == nil || e.Outcome != unicast.Unknown {
+							t.Errorf("got %+v, %v; want busy unreached with an unknown outcome", r, err)
+						}
+					})
+				}
+				time.Sleep(time.Second)
+				ctx, cancel := context.WithTimeout(t.Context(), grace)
+				t.Cleanup(cancel)
+				wg.Go(func() { _ = busy.Shutdown(ctx) }) // it interrupts the handlers
+				time.Sleep(100 * time.Millisecond)
+				cfg := c.Config(webReplica("second-host", nil))
+				cfg.Name = "busy"
+				must(t, open(t, cfg).Join(t.Context()))
+			})
 		})
-		time.Sleep(time.Second)
-		grace, cancel := context.WithTimeout(t.Context(), 500*time.Millisecond)
-		t.Cleanup(cancel)
-		wg.Go(func() { _ = busy.Shutdown(grace) }) // it interrupts the handler
-		time.Sleep(100 * time.Millisecond)
-		cfg := c.Config(webReplica("second-host", nil))
-		cfg.Name = "busy"
-		must(t, open(t, cfg).Join(t.Context()))
-	})
+	}
 }
 
 func TestHandlerErrorDuringAShutdownIsAFailure(t *testing.T) {
