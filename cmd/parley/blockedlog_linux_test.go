@@ -99,14 +99,19 @@ func TestListenerReportsTheOutputThatItAbandons(t *testing.T) {
 }
 
 func TestBlockedOutputDoesNotKeepAListenerFromExiting(t *testing.T) {
-	h := newHost(t)
-	h.installProgram()
-	h.agent("node1")
-	listener := h.bash("exec parley listen --topic t --grace 100ms >" + h.fullPipe("out"))
-	listener.awaitStderr("listening at")
-	if h.do("send", "--topic", "t", "--timeout", "2s", "node1", "x").code == 0 {
-		t.Error("a message that was not printed counts as handled")
+	for name, flags := range map[string]string{"plain": "", "raw with a command": "--raw --exec true"} {
+		t.Run(name, func(t *testing.T) {
+			h := newHost(t)
+			h.installProgram()
+			h.agent("node1")
+			listener := h.bash("exec parley listen --topic t --grace 100ms " + flags + " >" + h.fullPipe("out"))
+			listener.awaitStderr("listening at")
+			if h.do("send", "--topic", "t", "--timeout", "2s", "node1", "x").code == 0 {
+				t.Error("a message that was not printed counts as handled")
+			}
+			listener.signal(syscall.SIGTERM)
+			listener.wait()
+			listener.awaitStderr("exiting without printing the remaining messages")
+		})
 	}
-	listener.signal(syscall.SIGTERM)
-	listener.wait()
 }
