@@ -28,7 +28,7 @@ run=${COMPOSE_PROJECT_NAME}_worker-run
 quietly docker volume create --label "$label" --opt type=tmpfs --opt device=tmpfs --opt o=gid=65532,mode=3777,size=1m "$run"
 pod=(--detach --label "$label" --read-only --cap-drop ALL --tmpfs /tmp)
 quietly docker run "${pod[@]}" --network "${COMPOSE_PROJECT_NAME}_mesh" --user 65532:65532 --volume "$run:/run:nocopy" \
-  --tmpfs /data:uid=65532,gid=65532 --volume "$PWD/invitation:/invitation:ro" parley "${agent_args[@]}"
+  --tmpfs /data:uid=65532,gid=65532 --volume "$PWD/invitation:/invitation:ro" "$COMPOSE_PROJECT_NAME" "${agent_args[@]}"
 worker=$(tail -n 1 "$log")
 quietly docker run "${pod[@]}" --network "container:$worker" --user 1000:65532 --volume "$run:/run:ro,nocopy" "$image" "${handler_args[@]}"
 handler=$(tail -n 1 "$log")
