@@ -85,7 +85,7 @@ func (o *followOptions) follow(ctx context.Context, c *command.Invocation, spec 
 		case spec.Line == "":
 			defer exitIfOutputBlocks(ctx, c, o.grace)()
 		case o.raw: // the bodies are data, so their reader sets the pace
-			defer exitIfOutputBlocks(ctx, c, o.grace+shell.KillAfter)()
+			defer exitIfOutputBlocks(ctx, c, o.grace+shell.StopTime)()
 		default: // the command handles the messages, so standard output is only a log of them
 			defer awaitOutput(ctx, c, c.QueueLog(&c.Stdout, slog.NewTextHandler(c.Stderr, nil)))
 		}

@@ -26,6 +26,11 @@ import (
 // KillAfter is how long a command has to exit after SIGTERM.
 const KillAfter = 5 * time.Second
 
+// StopTime is how long stopping a command can take, if its background processes keep its input open.
+const StopTime = KillAfter + waitDelay
+
+const waitDelay = time.Second
+
 type Command struct {
 	Line string
 	Env  []string // added to this process's environment, except for its secrets and its memory limit
@@ -95,7 +100,7 @@ func (c Command) run(ctx context.Context) error {
 	cmd.Env = append(slices.DeleteFunc(os.Environ(), isWithheld), c.Env...)
 	stdin, releaseInput := c.input()
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = stdin, stdout.writeEnd, stderr.writeEnd
-	cmd.WaitDelay = time.Second // a background process may keep the input open
+	cmd.WaitDelay = waitDelay // a background process may keep the input open
 	p, err := start(cmd)
 	releaseInput()
 	stdout.closeWriteEnd()
