@@ -40,7 +40,9 @@ func (j *joiner) answerClaim(q wire.Query) (holderAddr netip.AddrPort, wasFreed 
 	}
 	holder := j.findHolder(n.ctx, q.Asker, q.Instance)
 	if holder == nil {
-		return netip.AddrPort{}, n.current(q.Asker) != nil
+		// A node that is only presumed to have failed may be running in a cluster that this node has yet to find.
+		known := n.current(q.Asker)
+		return netip.AddrPort{}, known != nil && !known.Presumed && known.Instance != q.Instance
 	}
 	n.quiet.Warn("refused a node whose name belongs to a running node", "peer", holder.Name, "addr", holder.Addr.String())
 	return holder.Addr, false
@@ -59,7 +61,8 @@ func (j *joiner) findHolder(ctx context.Context, name string, instance uint64) *
 	return r
 }
 
-func (j *joiner) answers(ctx context.Context, r *roster.Record) bool {
+// answerTime returns how long r has to answer on a new connection.
+func (j *joiner) answerTime(r *roster.Record) time.Duration {
 	n := j.node
 	trip, _ := n.transport.RoundTrip(r.Key)
 	n.mu.RLock()
@@ -68,9 +71,14 @@ func (j *joiner) answers(ctx context.Context, r *roster.Record) bool {
 	}
 	n.mu.RUnlock()
 	const trips = 6 // a leaf's callback, TLS and the probe, with one to spare
-	timeout := max(claimTime, trips*trip)
-	// The caller's timeout must not make a holder look dead.
-	mlnet.ExtendDeadline(ctx, timeout+claimTime)
+	return max(claimTime, trips*trip)
+}
+
+func (j *joiner) answers(ctx context.Context, r *roster.Record) bool {
+	n := j.node
+	timeout := j.answerTime(r)
+	// The caller's timeout must not make a holder look dead, or cut short the question that follows.
+	mlnet.ExtendDeadline(ctx, 2*timeout)
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	return n.transport.Ping(ctx, n.dialer.anyPath(r), r.Addr, r.Name, r.Key, timeout) == nil
@@ -78,21 +86,21 @@ func (j *joiner) answers(ctx context.Context, r *roster.Record) bool {
 
 // hasReleased asks a running instance whether it is shutting down, which its record shows only at the very end.
 func (j *joiner) hasReleased(ctx context.Context, r *roster.Record) bool {
-	outcome, err := j.askInstance(ctx, j.node.dialer.anyPath(r), r, wire.Rival{}, claimTime)
+	outcome, err := j.askInstance(ctx, j.node.dialer.anyPath(r), r, wire.Rival{}, j.answerTime(r))
 	return outcome == wire.Leaving || sockerr.Refused(err)
 }
 
 // isDraining reports whether a replaced instance is still finishing its work, which delays its goodbye.
 // A replacement interrupts all calls at once, so concurrent callers share one answer.
 func (j *joiner) isDraining(ctx context.Context, r *roster.Record) bool {
-	n := j.node
-	ctx, cancel := context.WithTimeout(ctx, n.spreadTime())
+	timeout := j.answerTime(r)
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	release, err := j.drainChecks.Acquire(ctx, r.Key, 1)
 	if err != nil {
 		return err == errDraining
 	}
-	if outcome, _ := j.askInstance(ctx, n.dialer.anyPath(r), r, wire.Rival{}, n.spreadTime()); outcome == wire.Leaving {
+	if outcome, _ := j.askInstance(ctx, j.node.dialer.anyPath(r), r, wire.Rival{}, timeout); outcome == wire.Leaving {
 		err = errDraining
 	}
 	release(err)

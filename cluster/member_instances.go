@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"context"
+	"sync"
 	"time"
 
 	"github.com/parley-mesh/parley/cluster/internal/roster"
@@ -30,14 +31,23 @@ func (a nodeAPI) AwaitServices(ctx context.Context, node string) (since time.Tim
 
 func (a nodeAPI) HasLeft(ctx context.Context, node string, instance uint64, wait bool) (hasLeft bool) {
 	n, key := a.n, roster.Key(node, instance)
-	deadline := time.Now().Add(n.spreadTime())
+	ctx, decided := context.WithCancel(ctx)
+	defer decided()
 	n.mu.RLock()
 	r := n.table.Get(key)
 	mayBeDraining := wait && r.Alive() && n.isReplacedLocked(r) && !n.table.HasLeft(key)
 	n.mu.RUnlock()
-	if mayBeDraining && n.joiner.isDraining(ctx, r) {
-		return true
+	// Ask while waiting. Waiting afterwards would be wrong, because a replacement soon declares a crashed instance as left.
+	var asking sync.WaitGroup
+	var isDraining bool
+	if mayBeDraining {
+		asking.Go(func() {
+			if isDraining = n.joiner.isDraining(ctx, r); isDraining {
+				decided()
+			}
+		})
 	}
+	deadline := time.Now().Add(n.spreadTime())
 	n.awaitTable(ctx, func() (until time.Time) {
 		hasLeft = n.table.HasLeft(key)
 		if wait && n.table.Get(key).Alive() {
@@ -45,7 +55,11 @@ func (a nodeAPI) HasLeft(ctx context.Context, node string, instance uint64, wait
 		}
 		return until
 	})
-	return hasLeft
+	if hasLeft {
+		decided()
+	}
+	asking.Wait()
+	return hasLeft || isDraining
 }
 
 // awaitTable waits for a condition on the table. It calls check with n.mu held, initially and after each change. check

@@ -249,8 +249,12 @@ func TestBroadcastInterruptedAtAMember(t *testing.T) {
 
 // The new instance interrupts the calls before the old instance's leave message arrives.
 func TestBroadcastToAMemberThatIsReplacedBeforeItLeaves(t *testing.T) {
-	for _, grace := range []time.Duration{500 * time.Millisecond, 20 * time.Second} {
-		t.Run(grace.String(), func(t *testing.T) {
+	for name, test := range map[string]struct{ grace, roundTrip time.Duration }{
+		"short grace": {grace: 500 * time.Millisecond},
+		"long grace":  {grace: 30 * time.Second},
+		"slow links":  {grace: 30 * time.Second, roundTrip: 600 * time.Millisecond},
+	} {
+		t.Run(name, func(t *testing.T) {
 			simulate(t, func(t *testing.T, c *parleytest.Cluster) {
 				sender := c.Start(parley.Config{Name: "sender"})
 				c.Start(webReplica("steady", nil))
@@ -258,18 +262,22 @@ func TestBroadcastToAMemberThatIsReplacedBeforeItLeaves(t *testing.T) {
 					<-ctx.Done()
 					return ctx.Err()
 				}))
+				c.SetLinks(parleytest.Link{RoundTrip: test.roundTrip})
+				time.Sleep(30 * time.Second) // the nodes measure the round trip
 				var wg sync.WaitGroup
 				defer wg.Wait()
 				for range 20 {
 					wg.Go(func() {
-						r, err := sender.Broadcast.Reliable(t.Context(), "drop", nil)
+						ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+						defer cancel()
+						r, err := sender.Broadcast.Reliable(ctx, "drop", nil)
 						if e, _ := errors.AsType[*unicast.Error](r.Unreached["busy"]); err != nil || e == nil || e.Outcome != unicast.Unknown {
 							t.Errorf("got %+v, %v; want busy unreached with an unknown outcome", r, err)
 						}
 					})
 				}
-				time.Sleep(time.Second)
-				ctx, cancel := context.WithTimeout(t.Context(), grace)
+				time.Sleep(5 * time.Second)
+				ctx, cancel := context.WithTimeout(t.Context(), test.grace)
 				t.Cleanup(cancel)
 				wg.Go(func() { _ = busy.Shutdown(ctx) }) // it interrupts the handlers
 				time.Sleep(100 * time.Millisecond)

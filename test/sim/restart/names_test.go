@@ -259,6 +259,33 @@ func TestReplacementKeepsTheNameAfterItsOwnRestart(t *testing.T) {
 	})
 }
 
+// A member that has just restarted presumes that its peers have failed, which does not free their names.
+func TestDuplicateThatJoinsAnIsolatedRestartedMemberStops(t *testing.T) {
+	for name, options := range map[string][]option{"unsecured": {withDataDir}, "secured": {withDataDir, withFiles}} {
+		t.Run(name, func(t *testing.T) {
+			simulate(t, func(t *testing.T, w *world) {
+				others := w.cluster(3, options...)
+				first := w.run("db", append(options, retrying(others[1]))...)
+				w.awaitUnited(5*time.Second, append(others, first)...)
+				time.Sleep(time.Minute)
+				second := w.newMachine("db", retrying(others[0]))
+				second.identity = first.identity
+				others[0].leave()
+				heal := w.partition(others[0], second)
+				others[0].start()
+				time.Sleep(15 * time.Second)
+				second.start()
+				time.Sleep(time.Second)
+				heal()
+				w.within(2*time.Minute, "one node stops", func() bool { return first.Err() != nil || second.Err() != nil })
+				if err := first.Err(); err != nil {
+					t.Errorf("the original stopped: %v", err)
+				}
+			})
+		})
+	}
+}
+
 func TestOneOfTwoNewcomersThatDialEachOtherRemains(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		first, second := w.newMachine("db"), w.newMachine("db")
