@@ -32,7 +32,8 @@ reason alone. To expose a program permanently, add a [[port]] to the agent's con
 Without ADDRESS, the command offers the SP program at --listen to SP sockets. --pattern is
 the program's role: rep, pull, pub, respondent, pair, bus, push, sub, req, surveyor, pair1
 or star. The program is probed every --interval, without seeing a new peer. After two failed
-probes, NAME is withdrawn until the program is back.
+probes, NAME is withdrawn until the program is back. On Linux, a node without an identity
+offers only its own user's SP programs, unless it runs with --insecure.
 
 Peers connect to an SP program directly, so it must listen on an address that they can
 reach, on any host. In a cluster with identities, peers connect to this command instead,
