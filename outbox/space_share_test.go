@@ -143,8 +143,11 @@ func TestOutboxAboveItsLimitsOpensWhole(t *testing.T) {
 		w, dir := newNetwork(), t.TempDir()
 		o := w.node("node1").open(t, dir, Config{noSync: true, MaxBytes: 10_000})
 		w.node("node2").inbox(t, "", echo)
-		results := putForResults(t, o, "node2", 10)
-		flush(t, o)
+		var results []ID
+		for range 10 { // one at a time, because ten unfinished jobs would exceed the receiver's share
+			results = append(results, putForResults(t, o, "node2", 1)...)
+			flush(t, o)
+		}
 		letters := fillWithDeadLetters(t, o, "images")
 		o.Close()
 

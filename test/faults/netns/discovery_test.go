@@ -140,7 +140,7 @@ func TestMulticastDiscovery(t *testing.T) {
 	for _, h := range hosts {
 		h.AddIPv6()
 		m := newMachine(t)
-		m.Host, m.Env = h, append(m.Env, "PARLEY_INSECURE=true", "PARLEY_PRINT=on")
+		m.Host, m.Env = h, append(m.Env, "PARLEY_INSECURE=true", "PARLEY_CLUSTER=lab", "PARLEY_PRINT=on")
 		m.Start("ip", "route", "del", "default").End(0) // a network without a router
 		machines = append(machines, m)
 	}

@@ -171,6 +171,7 @@ func (w *worker) nodeConfig() parley.Config {
 		Cluster: cluster.Config{Cluster: w.cfg.Cluster, Profile: cmp.Or(w.cfg.Profile, cluster.Local)},
 		Mail:    unicast.Config{QueueBytes: queueBytes, RestartWait: w.cfg.RestartWait},
 	}
+	cfg.Insecure = !strings.HasPrefix(cfg.Bind, "127.") // in a network namespace
 	if w.cfg.Agent {
 		preset.Agent(&cfg)
 	}
