@@ -36,8 +36,8 @@ func run(t *testing.T, env []string, name string, args ...string) string {
 	return strings.TrimSpace(string(out))
 }
 
-// No call fails while the example service is restarted with SIGTERM under load. The service exits with an error when
-// another process takes over its node name.
+// No call fails while the example service is restarted with SIGTERM under load. A second process with the service's
+// node name exits with an error.
 func TestEmbed(t *testing.T) {
 	testwait.LongOnly(t)
 	if runtime.GOOS == "windows" {
@@ -54,8 +54,11 @@ func TestEmbed(t *testing.T) {
 	if err := caller.Join(t.Context()); err != nil {
 		t.Fatal(err)
 	}
+	launch := func() *harness.Process {
+		return harness.Launch(t, exec.Command(bin, "alice", "127.0.0.1:0", caller.Addr()))
+	}
 	start := func() *harness.Process {
-		p := harness.Launch(t, exec.Command(bin, "alice", "127.0.0.1:0", caller.Addr()))
+		p := launch()
 		p.Await("ready on")
 		return p
 	}
@@ -86,13 +89,12 @@ func TestEmbed(t *testing.T) {
 		alice.End(0)
 		alice = start()
 	}
+	duplicate := launch()
+	duplicate.End(1)
+	duplicate.Await("taken")
 	awaitTraffic()
 	stop()
 	t.Logf("%d calls", answered.Load())
-
-	start()
-	alice.End(1)
-	alice.Await("taken")
 }
 
 // The README's "go install" works from the git repository, and from the module zip that a proxy would serve.
