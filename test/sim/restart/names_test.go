@@ -136,7 +136,12 @@ func TestDuplicateThatFirstMeetsAFreshNodeStops(t *testing.T) {
 			}
 			fresh.start()
 			second.cfg.RetryJoin = []string{fresh.addr.String()}
-			second.start()
+			if err := second.tryStart(); errors.Is(err, cluster.ErrNameTaken) {
+				fresh.leave()
+				continue // gossip for its predecessor has told it about the first node
+			} else if err != nil {
+				t.Fatal(err)
+			}
 			if i%2 == 0 {
 				must(t, fresh.RetryJoin(others[0].addr.String()))
 			} else {
