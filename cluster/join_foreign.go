@@ -255,6 +255,9 @@ func (j *joiner) answerQuery(conn *control.Conn, q wire.Query) error {
 	j.yieldIfRunning(q.Holder)
 	if q.Instance != 0 {
 		view.Holder, view.NameWasFreed = j.answerClaim(q)
+		if n.stopping() {
+			return ErrClosed // the probe was cancelled, so the holder may be running
+		}
 	}
 	view.Instance, view.IsNewcomer = n.instance, j.isNewcomer()
 	members := n.gossipers()

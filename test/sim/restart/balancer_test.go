@@ -268,3 +268,25 @@ func TestEveryAddressOfALongSeedListIsTried(t *testing.T) {
 		w.awaitUnited(5*time.Minute, seed, late)
 	})
 }
+
+// A backend that stops during the dial-back must not report the cancelled dial as a result.
+func TestStoppingSeedDoesNotCallANodeUnreachable(t *testing.T) {
+	for delay := time.Duration(0); delay < time.Second; delay += 50 * time.Millisecond {
+		t.Run(delay.String(), func(t *testing.T) {
+			simulate(t, func(t *testing.T, w *world) {
+				all := w.cluster(2)
+				w.net.Add(simnet.Fault{Latency: 50 * time.Millisecond, Hits: func(_, _ netip.Addr) bool { return true }})
+				var wg sync.WaitGroup
+				defer wg.Wait()
+				joiner := w.newMachine("joiner", joining(all[0]))
+				wg.Go(func() {
+					time.Sleep(delay)
+					all[0].leave()
+				})
+				if err := joiner.tryStart(); errors.Is(err, cluster.ErrUnreachableFrom) {
+					t.Error(err)
+				}
+			})
+		})
+	}
+}
