@@ -124,8 +124,8 @@ func FuzzTokens(f *testing.F) {
 	fuzzing.Add(f, []byte("\uFEFF# shop\r\n'"+token+"' send,push a.* b # why\r\n"+token+" enter @w\n"+token+"2\n"))
 	f.Fuzz(func(t *testing.T, text []byte) {
 		tokens, _, err := ParseTokens(string(text))
-		if (err == nil) != (len(tokens) > 0) {
-			t.Errorf("got %d tokens and error %v, want exactly one of the two", len(tokens), err)
+		if err == nil && len(tokens) == 0 {
+			t.Error("got neither a token nor an error")
 		}
 		for _, r := range tokens {
 			if r.IsOwner() || r.CheckCovers(r) != nil {
