@@ -41,25 +41,6 @@ func TestSlotsAreLimitedPerClassAndOutliveTheirLink(t *testing.T) {
 	})
 }
 
-func TestTryCallRespectsTheSlotLimit(t *testing.T) {
-	withPool(t, func(f *fixture) {
-		f.start("a")
-		l := f.connect(Calls, "a")
-		l.Prepare(l.control().envelope(codec.KindRequest, "x", nil))
-		if target, _ := f.pool.TryCall("a", "x", largeCall+1); target != nil {
-			f.Error("a large call took the connection for small calls")
-		}
-		for i := range testInFlight + 1 {
-			if target, _ := f.pool.TryCall("a", "x", 1); (target != nil) != (i < testInFlight) {
-				f.Errorf("call %d: got accepted %v, want %v", i, target != nil, i < testInFlight)
-			}
-		}
-		if users := l.users.Count(); users != 1+testInFlight {
-			f.Errorf("the link has %d users, want %d", users, 1+testInFlight)
-		}
-	})
-}
-
 func TestEachClassGetsABulkConnectionWhileThereAreSpareOnes(t *testing.T) {
 	withPool(t, func(f *fixture) {
 		f.start("a")

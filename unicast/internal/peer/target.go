@@ -7,49 +7,24 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/sp"
-	"github.com/parley-mesh/parley/unicast/internal/slots"
 )
 
-// A Target caches the link and the encoded header for messages to one node on one topic. It is valid until the
-// Directory's generation changes or the link is retired.
+// A Target caches the link to one node and, for pushes, the index of one topic. It is valid until the Directory's
+// generation changes or the link is retired.
 type Target struct {
 	Node, Topic string
 	Link        *Link
 	generation  atomic.Uint64
 	kind        Kind
 
-	out      *sp.PushConn   // the link's push connection
-	index    uint8          // the topic's index in short frames
-	defined  atomic.Bool    // the definition of index has been queued
-	Template codec.Template // the header template for calls
+	out     *sp.PushConn // the link's push connection
+	index   uint8        // the topic's index in short frames
+	defined atomic.Bool  // the definition of index has been queued
 }
 
 // anyTopic is the topic of the target that caches only a link. It cannot collide with a valid topic, which has no
 // control characters.
 const anyTopic = "\x00"
-
-// TryCall is the fast path for calls of the class User. If an earlier call has cached the target and a slot is free,
-// it returns both, and the caller must release the slot and the link. Otherwise, it returns nil.
-func (p *Pool) TryCall(node, topic string, size int) (_ *Target, slot slots.Slot) {
-	t := p.cached(Calls, node, topic)
-	if t == nil || t.Link.WantsBulk(User, topic, size) {
-		// The call may belong on the bulk link, which has a separate target.
-		t = p.cached(bulkKind(User), node, topic)
-		if t == nil || !t.Link.WantsBulk(User, topic, size) {
-			return nil, slot
-		}
-	}
-	// The caller's topic has not been validated yet, so it could equal anyTopic.
-	if topic == anyTopic || !t.Link.users.Enter() {
-		return nil, slot
-	}
-	slot = t.Link.slots[User].TryTake(slots.Need{Path: t.Link, Topic: topic, Size: size, Bulk: t.Link.IsBulk()})
-	if !slot.IsHeld() {
-		t.Link.Release()
-		return nil, slot
-	}
-	return t, slot
-}
 
 func (p *Pool) cached(kind Kind, node, topic string) *Target {
 	t := p.quickCell(kind, node, topic).Load()
@@ -109,22 +84,6 @@ func (l *Link) touch() {
 	}
 }
 
-// Prepare caches the target for calls with the node and topic of env, which has been answered over l.
-func (l *Link) Prepare(env *codec.Envelope) {
-	p, s := l.pool, &l.topics
-	if p.generation == nil || l.Via != "" || p.cached(l.kind, env.To, env.Topic) != nil {
-		// Do not cache if the Directory does not signal changes, if the link is relayed (only the slow path counts
-		// relayed calls), or if the target is already cached.
-		return
-	}
-	s.mu.Lock()
-	t := l.targetForLocked(env)
-	s.mu.Unlock()
-	if t != nil {
-		p.validate(t)
-	}
-}
-
 // targetForLocked returns the target for the topic of env, creating it if necessary. It returns nil if l already has
 // 256 other targets. l.topics.mu is held.
 func (l *Link) targetForLocked(env *codec.Envelope) *Target {
@@ -134,9 +93,6 @@ func (l *Link) targetForLocked(env *codec.Envelope) *Target {
 		return t
 	}
 	t = &Target{Node: l.peer.name, Topic: env.Topic, kind: l.kind, Link: l, out: l.out, index: uint8(len(s.byIndex))}
-	if l.kind != Pushes {
-		t.Template, _ = codec.NewTemplate(*env) // cannot fail, because env has been encoded before
-	}
 	if s.byTopic == nil {
 		s.byTopic = make(map[string]*Target)
 	}
