@@ -13,6 +13,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/parley-mesh/parley/bench/internal/profile"
 )
 
 // A child is a process that sends, receives or helps. It says "ready ADDR", and
@@ -74,6 +76,7 @@ func child(args []string) error {
 	if err != nil {
 		return err
 	}
+	defer profile.Start()()
 	say("ready %s", addr)
 
 	for in := bufio.NewScanner(os.Stdin); in.Scan(); {
@@ -95,6 +98,10 @@ func child(args []string) error {
 			err = sendOneWay(to, t.size, time.Duration(n)*time.Millisecond)
 		case t.kind == streamed:
 			err = sendStreamed(to, t.size, time.Duration(n)*time.Millisecond)
+		case t.kind == burst:
+			err = sendTrials(to, t, time.Duration(n)*time.Millisecond, timeBurst)
+		case t.kind == behind:
+			err = sendTrials(to, t, time.Duration(n)*time.Millisecond, timeBehind)
 		default:
 			err = sendRequests(to, t, time.Duration(n)*time.Millisecond)
 		}
@@ -150,6 +157,21 @@ func sendStreamed(to sender, size int, d time.Duration) error {
 // readings of the clock would be a part of what the fastest cost.
 const sampled = 8
 
+// longestSample keeps a time in nanoseconds within 32 bits.
+const longestSample = 4 * time.Second
+
+func newCallers(to sender, n int) ([]roundTrip, error) {
+	calls := make([]roundTrip, n)
+	for i := range calls {
+		call, err := to.caller()
+		if err != nil {
+			return nil, err
+		}
+		calls[i] = call
+	}
+	return calls, nil
+}
+
 // sendRequests makes round trips for the given time.
 func sendRequests(to sender, t task, d time.Duration) error {
 	var stop atomic.Bool
@@ -173,20 +195,20 @@ func sendRequests(to sender, t task, d time.Duration) error {
 		sayDone(0, d, nil)
 		return nil
 	}
-	calls := make([]roundTrip, t.outstanding)
-	for i := range calls {
-		call, err := to.caller()
-		if err != nil {
-			return err
-		}
-		calls[i] = call
+	calls, err := newCallers(to, t.outstanding)
+	if err != nil {
+		return err
+	}
+	wait := noWait
+	if t.kind == productionWait {
+		wait = shortWait
 	}
 	counts := make([]int, t.outstanding)
 	samples := make([][]uint32, t.outstanding)
 	errs := make([]error, t.outstanding)
 	start := time.Now()
 	work := func(i int) {
-		body := make([]byte, t.size)
+		body := newRequest(t.size, wait)
 		mine := make([]uint32, 0, min(1<<14, 1<<20/t.outstanding))
 		n := 0
 		for !stop.Load() {
@@ -199,7 +221,7 @@ func sendRequests(to sender, t task, d time.Duration) error {
 				break
 			}
 			if n%every == 0 {
-				mine = append(mine, uint32(min(time.Since(begin), 4*time.Second)))
+				mine = append(mine, uint32(min(time.Since(begin), longestSample)))
 			}
 			n++
 		}

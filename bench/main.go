@@ -20,7 +20,7 @@ import (
 )
 
 // allPeers in the order of the tables.
-var allPeers = []string{"raw", "raw-1", "raw-own", "raw-tls", "zmq", "nats", "nats-tls", "jetstream", "grpc", "nng", "mangos", "mangos-tls", "mangos-sp", "memberlist", "sp", "sp-tls", "sp-poll", "sp-roles", "sp-before", "sp-tls-before", "sp-name", "sp-least", "sp-near", "sp-moves", "unicast", "unicast-tls", "unicast-own", "ask", "ask-tls", "unicast-20to1", "unicast-1to20", "unicast-before", "unicast-tls-before"}
+var allPeers = []string{"raw", "raw-1", "raw-own", "raw-tls", "zmq", "nats", "nats-tls", "jetstream", "grpc", "grpc-tls", "nng", "mangos", "mangos-tls", "mangos-sp", "memberlist", "sp", "sp-tls", "sp-poll", "sp-roles", "sp-before", "sp-tls-before", "sp-name", "sp-least", "sp-near", "sp-moves", "unicast", "unicast-tls", "unicast-own", "ask", "ask-tls", "ask-tls-before", "unicast-20to1", "unicast-1to20", "unicast-before", "unicast-tls-before"}
 
 func main() {
 	if len(os.Args) == 9 && !strings.HasPrefix(os.Args[1], "-") { // a child; see childArgs
@@ -42,6 +42,8 @@ func main() {
 	sizes := flag.String("sizes", "64,1024,65536", "of messages in bytes")
 	flag.StringVar(&b.before, "before", "", "another build of this program, for the peers that end with -before")
 	flag.BoolVar(&b.ratiosOnly, "ratios", false, "measure only what the table \"What each layer costs\" needs")
+	flag.BoolVar(&b.callsOnly, "calls", false, "measure only what the table \"Calls\" needs")
+	flag.StringVar(&b.profileDir, "cpuprofile", "", "write a CPU profile of each Go process to this `directory`")
 	flag.Parse()
 
 	err := func() (err error) {
@@ -53,6 +55,9 @@ func main() {
 		}
 		if b.before == "" {
 			b.peers = slices.DeleteFunc(b.peers, func(p string) bool { return strings.HasSuffix(p, before) })
+		}
+		if b.callsOnly {
+			b.peers = slices.DeleteFunc(b.peers, func(p string) bool { return !slices.Contains(callPeers, p) })
 		}
 		if b.tests, err = choose(*which, names); err != nil {
 			return err

@@ -15,6 +15,12 @@ const (
 	requests kind = "requests" // each message is answered with a copy of itself
 	oneWay   kind = "oneway"   // messages are counted at the receiver
 
+	// Requests for the table of calls.
+	burst          kind = "burst"           // many concurrent calls whose handlers wait
+	behind         kind = "behind"          // a quick call behind one whose handler waits
+	production     kind = "production"      // with a deadline, a header, an interceptor, middleware and a group
+	productionWait kind = "production-wait" // the same, with a handler that waits
+
 	named kind = "named" // requests, to several processes that offer a name, where there are names
 
 	streamed kind = "streamed" // messages in order, all of which are acknowledged in the end
@@ -26,6 +32,14 @@ const (
 )
 
 func (k kind) isFanout() bool { return k == fanoutPaced || k == fanoutFree || k == fanoutLone }
+
+func (k kind) isProduction() bool { return k == production || k == productionWait }
+
+// waits reports whether some handlers wait.
+func (k kind) waits() bool { return k == burst || k == behind || k == productionWait }
+
+// isCall reports whether k is measured only for the table of calls.
+func (k kind) isCall() bool { return k.isProduction() || k.waits() }
 
 // callers is how many requests are outstanding in the test of many requests.
 const callers = 64
@@ -39,6 +53,8 @@ type task struct {
 	nodes       int // of the cluster, for peers that have one; subscribers; processes that offer a name
 	helper      string
 	receiver    string // address, for the sender; of those that offer a name all, with commas
+
+	profileDir, profileName string // for the CPU profiles of the processes; not passed to them as arguments
 }
 
 // A peer is one way to carry messages from one process to another.
@@ -99,6 +115,7 @@ func ours(id *identity.Identity) map[string]peer {
 		"nats-tls":      natsPeer{id},
 		"jetstream":     jetstreamPeer{},
 		"grpc":          grpcPeer{},
+		"grpc-tls":      grpcPeer{id},
 		"memberlist":    memberlistPeer{},
 		"sp":            spPeer{},
 		"sp-tls":        spPeer{identity: id},

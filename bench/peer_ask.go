@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/parley-mesh/parley"
+	"github.com/parley-mesh/parley/bench/internal/rig"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -19,12 +20,17 @@ const askTopic = "echo"
 
 var errOnlyRequests = errors.New("parley.Ask is measured with requests only")
 
-func (p askPeer) start(name string, seeds ...string) (*parley.Node, error) {
+func (p askPeer) start(t task, name string, seeds ...string) (*parley.Node, error) {
 	mux := parley.NewMux()
-	parley.Handle(mux, askTopic, func(_ context.Context, _ parley.Message, text string) (string, error) {
+	parley.Handle(mux, askTopic, func(ctx context.Context, _ parley.Message, text string) (string, error) {
+		t.work(ctx, text[waitIndex])
 		return text, nil
 	})
 	cfg := parley.Config{Name: name, Bind: "127.0.0.1:0", Seeds: seeds, Handler: mux, Logger: slog.New(slog.DiscardHandler)}
+	if t.kind.isProduction() {
+		cfg.Intercept = injectParleyTrace
+		mux.Use(extractParleyTrace)
+	}
 	if p.secured {
 		cfg.Identity = identityDir(name)
 	}
@@ -40,16 +46,34 @@ func (p askPeer) start(name string, seeds ...string) (*parley.Node, error) {
 	return node, nil
 }
 
-func (p askPeer) receive(task, *sink) (string, error) {
-	node, err := p.start("receiver")
+func injectParleyTrace(ctx context.Context, call *parley.Call, next func(context.Context) error) error {
+	call.Headers.Set(traceHeader, newTraceparent())
+	return next(ctx)
+}
+
+func extractParleyTrace(next parley.Handler) parley.Handler {
+	return parley.HandlerFunc(func(ctx context.Context, m parley.Message) ([]byte, error) {
+		ctx, err := withTrace(ctx, m.Headers.Get(traceHeader))
+		if err != nil {
+			return nil, err
+		}
+		return next.Handle(ctx, m)
+	})
+}
+
+func (p askPeer) receive(t task, _ *sink) (string, error) {
+	node, err := p.start(t, "receiver")
 	if err != nil {
 		return "", err
 	}
-	return node.Cluster.Addr(), nil
+	if t.kind.isProduction() {
+		err = node.Enter(productionGroup)
+	}
+	return node.Cluster.Addr(), err
 }
 
 func (p askPeer) connect(t task) (sender, error) {
-	node, err := p.start("sender", t.receiver)
+	node, err := p.start(t, "sender", t.receiver)
 	if err != nil {
 		return nil, err
 	}
@@ -58,18 +82,34 @@ func (p askPeer) connect(t task) (sender, error) {
 	if err := node.Cluster.WaitForNode(ctx, "receiver", unicast.ServiceRep); err != nil {
 		return nil, errors.Join(err, node.Close())
 	}
-	return askSender{node: node, text: strings.Repeat("x", t.size)}, nil
+	s := askSender{node: node, kind: t.kind, to: "receiver", texts: map[byte]string{
+		noWait:    strings.Repeat("x", t.size),
+		shortWait: strings.Repeat(string(shortWait), t.size),
+		longWait:  strings.Repeat(string(longWait), t.size),
+	}}
+	if t.kind.isProduction() {
+		s.to = "@" + productionGroup
+		rig.Await("the group", func() bool { return len(node.Group(productionGroup).Members()) > 0 })
+	}
+	return s, nil
 }
 
 type askSender struct {
 	node *parley.Node
-	text string // replaces the benchmark's binary body, which JSON would escape to several times its size
+	kind kind
+	to   string
+
+	// texts has a text for each wait. It replaces the benchmark's binary body, which JSON would escape to several times its size.
+	texts map[byte]string
 }
 
 func (s askSender) caller() (roundTrip, error) {
 	return func(body []byte) ([]byte, error) {
-		reply, err := parley.Ask[string](context.Background(), s.node, "receiver", askTopic, s.text)
-		if err == nil && reply != s.text {
+		ctx, cancel := s.kind.callContext()
+		defer cancel()
+		text := s.texts[body[waitIndex]]
+		reply, err := parley.Ask[string](ctx, s.node, s.to, askTopic, text)
+		if err == nil && reply != text {
 			err = fmt.Errorf("the reply %q differs from the request", reply)
 		}
 		return body, err

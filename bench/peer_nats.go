@@ -1,11 +1,13 @@
 package main
 
 import (
+	"context"
 	"time"
 
 	"github.com/nats-io/nats-server/v2/server"
 	"github.com/nats-io/nats.go"
 	"github.com/parley-mesh/parley/bench/internal/natsd"
+	"github.com/parley-mesh/parley/bench/internal/rig"
 	"github.com/parley-mesh/parley/identity"
 )
 
@@ -41,9 +43,12 @@ func (p natsPeer) receive(t task, s *sink) (string, error) {
 	if t.kind == oneWay {
 		handle = func(m *nats.Msg) { s.take(m.Data) }
 	}
+	if t.kind.isCall() {
+		handle = natsCallHandler(t)
+	}
 	queue := "" // none
-	if t.kind == named {
-		queue = "providers"
+	if t.kind == named || t.kind.isProduction() {
+		queue = productionGroup
 	}
 	sub, err := nc.QueueSubscribe(natsSubject, queue, handle)
 	if err != nil {
@@ -55,17 +60,40 @@ func (p natsPeer) receive(t task, s *sink) (string, error) {
 	return t.helper, nc.Flush()
 }
 
+// natsCallHandler returns the subscription's callback for the tests of calls. The client runs callbacks one at a
+// time, which is fastest for a quick handler, but a handler that waits needs a goroutine for each message.
+func natsCallHandler(t task) nats.MsgHandler {
+	handle := func(m *nats.Msg) {
+		ctx := context.Background()
+		if t.kind.isProduction() {
+			ctx = rig.Must(withTrace(ctx, m.Header.Get(traceHeader)))
+		}
+		t.work(ctx, m.Data[waitIndex])
+		rig.Check(m.Respond(m.Data))
+	}
+	if t.kind.waits() {
+		return func(m *nats.Msg) { go handle(m) }
+	}
+	return handle
+}
+
 func (p natsPeer) connect(t task) (sender, error) {
 	nc, err := p.dial(t.helper)
 	if err != nil {
 		return nil, err
 	}
-	return natsSender{nc}, nil
+	return natsSender{nc, t.kind}, nil
 }
 
-type natsSender struct{ *nats.Conn }
+type natsSender struct {
+	*nats.Conn
+	kind kind
+}
 
 func (s natsSender) caller() (roundTrip, error) {
+	if s.kind.isProduction() {
+		return s.productionCall, nil
+	}
 	return func(body []byte) ([]byte, error) {
 		m, err := s.Request(natsSubject, body, 10*time.Second)
 		if err != nil {
@@ -73,6 +101,16 @@ func (s natsSender) caller() (roundTrip, error) {
 		}
 		return m.Data, nil
 	}, nil
+}
+
+func (s natsSender) productionCall(body []byte) ([]byte, error) {
+	ctx, cancel := s.kind.callContext()
+	defer cancel()
+	m, err := s.RequestMsgWithContext(ctx, &nats.Msg{Subject: natsSubject, Header: nats.Header{traceHeader: {newTraceparent()}}, Data: body})
+	if err != nil {
+		return nil, err
+	}
+	return m.Data, nil
 }
 
 func (s natsSender) push(body []byte) error { return s.Publish(natsSubject, body) }

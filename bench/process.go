@@ -15,6 +15,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/parley-mesh/parley/bench/internal/profile"
 )
 
 // patience is how long a process may take for what should come soon.
@@ -37,6 +39,7 @@ func start(command []string, role string, t task, cpu int, board *os.File) (*pro
 	p.cmd = exec.Command(command[0], append(command[1:], childArgs(role, t)...)...)
 	p.cmd.Stderr = &p.stderr
 	p.cmd.ExtraFiles = []*os.File{board}
+	profile.Request(p.cmd, t.profileDir, t.profileName+"."+role)
 	in, err := p.cmd.StdinPipe()
 	if err != nil {
 		return nil, err

@@ -16,9 +16,9 @@ import (
 
 // titles are the peers' names in the tables.
 var titles = map[string]string{
-	"raw": "raw TCP", "raw-own": "raw TCP, bodies owned", "raw-tls": "raw crypto/tls", "raw-1": "raw TCP, one goroutine", "zmq": "libzmq", "nats": "NATS core", "nats-tls": "NATS core, mutual TLS", "jetstream": "NATS JetStream, synced", "grpc": "gRPC",
+	"raw": "raw TCP", "raw-own": "raw TCP, bodies owned", "raw-tls": "raw crypto/tls", "raw-1": "raw TCP, one goroutine", "zmq": "libzmq", "nats": "NATS core", "nats-tls": "NATS core, mutual TLS", "jetstream": "NATS JetStream, synced", "grpc": "gRPC", "grpc-tls": "gRPC, mutual TLS",
 	"nng": "NNG", "mangos": "mangos, stock", "mangos-tls": "mangos, stock, mutual TLS", "mangos-sp": "mangos on sp's transport", "memberlist": "memberlist SendReliable", "sp": "**sp**", "sp-tls": "**sp**, Identity", "sp-poll": "**sp**, Poll 50 µs", "sp-roles": "**sp**, Requester and Pusher", "sp-before": "**sp**, before", "sp-tls-before": "**sp**, Identity, before", "sp-name": "**sp** by name", "sp-least": "**sp** by name, LeastInFlight", "sp-near": "**sp** by name, Nearest", "sp-moves": "**sp** by name, providers move", "unicast-before": "**unicast**, before", "unicast-tls-before": "**unicast**, Identity, before", "unicast": "**unicast**", "unicast-tls": "**unicast**, Identity", "unicast-20to1": "**unicast**, twenty to one", "unicast-1to20": "**unicast**, one to twenty", "unicast-own": "**unicast**, bodies owned",
-	"ask": "**parley.Ask**", "ask-tls": "**parley.Ask**, mTLS",
+	"ask": "**parley.Ask**", "ask-tls": "**parley.Ask**, mTLS", "ask-tls-before": "**parley.Ask**, mTLS, before",
 }
 
 // values are what f finds in the samples of k, round by round.
@@ -125,6 +125,9 @@ func peerOf(name string) func(key) key {
 func (b *bench) report(w io.Writer) {
 	b.head(w)
 	for _, t := range tests {
+		if b.callsOnly || t.kind.isCall() {
+			continue
+		}
 		if !slices.ContainsFunc(b.plan(), func(k key) bool {
 			return k.test == t.name || t.name == "cluster" && strings.HasPrefix(k.test, "cluster-")
 		}) {
@@ -183,6 +186,7 @@ func (b *bench) report(w io.Writer) {
 			b.table(w, "peer", func(k key) string { return titles[k.peer] }, columns, keys)
 		}
 	}
+	b.calls(w)
 	b.identities(w)
 	b.compare(w)
 	fmt.Fprintf(w, "\nThe whole run took %v.\n", time.Since(b.began).Round(time.Second))

@@ -13,7 +13,7 @@ import (
 // test is one way to measure.
 type test struct {
 	name        string
-	title       string
+	title       string // of its table; empty for a test that appears only in the table of calls
 	kind        kind
 	outstanding int
 	place       place
@@ -24,6 +24,11 @@ var tests = []test{
 	{"rtt-apart", "Round trip, one request outstanding, sender and receiver on a CPU each", requests, 1, apart},
 	{"rtt", "Round trip, one request outstanding, CPUs free", requests, 1, free},
 	{"many", fmt.Sprintf("Requests, %d outstanding", callers), requests, callers, free},
+	{name: "burst", kind: burst, outstanding: callers},
+	{name: "behind", kind: behind, outstanding: 2},
+	{name: "production", kind: production, outstanding: callers},
+	{name: "production-wait", kind: productionWait, outstanding: callers},
+	{name: "production-rtt", kind: productionWait, outstanding: 1},
 	{"oneway", "One-way messages", oneWay, 1, free},
 	{"first", "First message to a peer: connect and one round trip", requests, 1, free},
 	{"fanout", "Publish to many, not ahead of the slowest, so that nothing is lost", fanoutPaced, 1, free},
@@ -122,6 +127,8 @@ type bench struct {
 	before   string // a build of this program that another version of Parley is in
 
 	ratiosOnly bool
+	callsOnly  bool
+	profileDir string
 
 	dir      string              // for what is built
 	commands map[string][]string // to start a process of each peer
@@ -171,7 +178,9 @@ func (b *bench) plan() (keys []key) {
 			}
 		}
 	}
-	return slices.DeleteFunc(keys, func(k key) bool { return b.missing[k.peer] != nil || b.ratiosOnly && !isCompared(k) })
+	return slices.DeleteFunc(keys, func(k key) bool {
+		return b.missing[k.peer] != nil || b.ratiosOnly && !isCompared(k) || b.callsOnly && !isInCalls(k)
+	})
 }
 
 // wide are the measurements of a test that has widths.
@@ -194,6 +203,9 @@ func (b *bench) wide(t test) (keys []key) {
 
 // worth tells whether a test says of a peer what no other says.
 func worth(peer string, t test, size int) bool {
+	if t.kind.isCall() {
+		return isInCalls(key{t.name, size, peer, 2})
+	}
 	many := t.name == "many"
 	switch strings.TrimSuffix(peer, before) {
 	case "raw-1": // as raw, and it cannot read while it writes much
@@ -204,7 +216,7 @@ func worth(peer string, t test, size int) bool {
 		return false
 	case "unicast-20to1", "unicast-1to20":
 		return (many || t.kind == oneWay) && size == 64
-	case "ask", "ask-tls":
+	case "ask", "ask-tls", "grpc-tls":
 		return t.kind == requests && t.name != "first" && t.name != "cluster"
 	case "sp-roles": // as sp
 		return (many || t.kind == oneWay || t.name == "rtt-pinned") && size == 64
@@ -255,8 +267,10 @@ func (b *bench) measure(k key) sample {
 	}
 	_, helped := ours(nil)[strings.TrimSuffix(k.peer, before)].(helper)
 	helped = helped && (!strings.HasPrefix(k.peer, "unicast") || nodes > 2)
-	g, err := startGroup(b.commands[k.peer], helped,
-		task{peer: strings.TrimSuffix(k.peer, before), kind: t.kind, size: k.size, outstanding: t.outstanding, nodes: nodes}, t.place)
+	g, err := startGroup(b.commands[k.peer], helped, task{
+		peer: strings.TrimSuffix(k.peer, before), kind: t.kind, size: k.size, outstanding: t.outstanding, nodes: nodes,
+		profileDir: b.profileDir, profileName: fmt.Sprintf("%s.%s.%d", k.peer, k.test, k.size),
+	}, t.place)
 	if err != nil {
 		return failed(err)
 	}

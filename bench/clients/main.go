@@ -28,8 +28,11 @@ import (
 	"os"
 	"time"
 
+	"github.com/parley-mesh/parley/bench/internal/profile"
 	"github.com/parley-mesh/parley/bench/internal/rig"
 )
+
+var profileDir = flag.String("cpuprofile", "", "write a CPU profile of each Go client process to this `directory`")
 
 func main() {
 	log.SetFlags(0)
@@ -68,7 +71,7 @@ func main() {
 
 // runRole runs this program as one of its own children, if role names one.
 func runRole(role string, args []string) bool {
-	defer startProfile()()
+	defer profile.Start()()
 	switch role {
 	case "serve":
 		runService(args)

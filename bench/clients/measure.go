@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/bench/internal/figures"
+	"github.com/parley-mesh/parley/bench/internal/profile"
 	"github.com/parley-mesh/parley/bench/internal/rig"
 )
 
@@ -39,7 +40,7 @@ func measureRound(r *rig.Rig, rows []*row, running []*servers, duration time.Dur
 func startServices(r *rig.Rig, l load, running []*servers) {
 	for _, s := range running {
 		cmd := l.command(r, "serve", s.protocol, s.serviceAddr)
-		requestProfile(cmd, s.system.String()+".service")
+		profile.Request(cmd, *profileDir, s.system.String()+".service")
 		s.service = r.Start(cmd)
 		s.service.AwaitOutput("ready")
 	}
@@ -67,7 +68,7 @@ func measure(r *rig.Rig, row *row, s *servers, duration time.Duration) {
 		args = append(args, s.serviceAddr, size, seconds, row.test.option)
 	}
 	cmd := row.load.command(r, args...)
-	requestProfile(cmd, s.system.String()+"."+row.name)
+	profile.Request(cmd, *profileDir, s.system.String()+"."+row.name)
 	before := s.readCPU()
 	out := rig.Run(cmd)
 	after := s.readCPU()
