@@ -43,8 +43,8 @@ type panel struct {
 }
 
 var panels = []panel{
-	{"Goodput, share of capacity", "%", 60, 100, func(r result) figures.Series { return r.goodput }},
-	{"p99 latency of successful calls", " ms", 460, milliseconds(deadline), func(r result) figures.Series { return r.p99 }},
+	{"Goodput, share of capacity", "%", 60, 100, func(r result) figures.Series { return r.Goodput }},
+	{"p99 latency of successful calls", " ms", 460, milliseconds(limitedGroup.deadline), func(r result) figures.Series { return r.P99 }},
 }
 
 type canvas struct{ bytes.Buffer }
@@ -67,7 +67,7 @@ func drawChart(p plan, res results) []byte {
 	}
 	drawLegend(&c, p.systems)
 	c.label(chartCenter, captionY, "middle", fmt.Sprintf("%d replicas with %d workers each, %g ms handler, %g ms deadline, Poisson arrivals, mutual TLS",
-		replicas, workers, milliseconds(handlerTime), milliseconds(deadline)))
+		replicas, workers, milliseconds(handlerTime), milliseconds(limitedGroup.deadline)))
 	c.add("</svg>")
 	return c.Bytes()
 }

@@ -9,9 +9,9 @@ import (
 
 func TestChartPlotsMediansAndGaps(t *testing.T) {
 	chart := drawChart(plan{systems: allSystems[:1], loads: []float64{0.5, 1, 2}}, results{
-		{parleyName, 0.5}: {goodput: figures.Series{90, 10, 50}, p99: figures.Series{100}},
-		{parleyName, 1}:   {goodput: figures.Series{0}},
-		{parleyName, 2}:   {goodput: figures.Series{100}, p99: figures.Series{200}},
+		{parleyName, 0.5}: {Goodput: figures.Series{90, 10, 50}, P99: figures.Series{100}},
+		{parleyName, 1}:   {Goodput: figures.Series{0}},
+		{parleyName, 2}:   {Goodput: figures.Series{100}, P99: figures.Series{200}},
 	})
 	var svg struct {
 		Lines []struct {

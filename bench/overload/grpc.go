@@ -37,31 +37,33 @@ func rejectIfBusy(_ context.Context, slots chan<- struct{}) error {
 	}
 }
 
-func grpcHandler(replica int, admit admitFunc) grpc.MethodHandler {
-	slots := make(chan struct{}, workers)
+func grpcHandler(svc service, replica int, admit admitFunc) grpc.MethodHandler {
+	handle, slots := svc.newHandler(replica), make(chan struct{}, svc.workers)
 	return func(_ any, ctx context.Context, decode func(any) error, _ grpc.UnaryServerInterceptor) (any, error) {
 		if err := decode(new([]byte)); err != nil {
 			return nil, err
 		}
-		if err := admit(ctx, slots); err != nil {
-			return nil, err
+		if svc.workers > 0 {
+			if err := admit(ctx, slots); err != nil {
+				return nil, err
+			}
+			defer func() { <-slots }()
 		}
-		defer func() { <-slots }()
-		reply, err := work(ctx, replica)
+		reply, err := handle(ctx)
 		return &reply, err
 	}
 }
 
-func serveGRPC(admit admitFunc) func(dir string) (addrs string) {
-	return func(dir string) string {
+func serveGRPC(admit admitFunc) func(at setup) (addrs string) {
+	return func(at setup) string {
 		var addrs []string
-		for i := range replicas {
-			server := grpc.NewServer(grpc.Creds(credentials.NewTLS(loadTLS(dir, replicaName(i)))), grpc.ForceServerCodecV2(rawcodec.Codec{}))
+		for i := range at.replicas {
+			server := grpc.NewServer(grpc.Creds(credentials.NewTLS(loadTLS(at.dir, replicaName(i)))), grpc.ForceServerCodecV2(rawcodec.Codec{}))
 			server.RegisterService(&grpc.ServiceDesc{
 				ServiceName: group,
-				Methods:     []grpc.MethodDesc{{MethodName: topic, Handler: grpcHandler(i, admit)}},
+				Methods:     []grpc.MethodDesc{{MethodName: topic, Handler: grpcHandler(at.service, i, admit)}},
 			}, nil)
-			ln := rig.Must(net.Listen("tcp", anyPort))
+			ln := rig.Must(net.Listen("tcp", at.anyPort()))
 			go func() { rig.Check(server.Serve(ln)) }()
 			addrs = append(addrs, ln.Addr().String())
 		}
@@ -69,7 +71,7 @@ func serveGRPC(admit admitFunc) func(dir string) (addrs string) {
 	}
 }
 
-func connectGRPC(dir, addrs string) (callFunc, func()) {
+func connectGRPC(at setup, name, addrs string) (callFunc, func()) {
 	var state resolver.State
 	for addr := range strings.SplitSeq(addrs, ",") {
 		state.Addresses = append(state.Addresses, resolver.Address{Addr: addr})
@@ -80,7 +82,7 @@ func connectGRPC(dir, addrs string) (callFunc, func()) {
 		grpc.WithResolvers(static),
 		grpc.WithNoProxy(),
 		grpc.WithDefaultServiceConfig(`{"loadBalancingConfig": [{"round_robin": {}}]}`),
-		grpc.WithTransportCredentials(credentials.NewTLS(loadTLS(dir, callerName))),
+		grpc.WithTransportCredentials(credentials.NewTLS(loadTLS(at.dir, name))),
 		grpc.WithDefaultCallOptions(grpc.ForceCodecV2(rawcodec.Codec{}))))
 	call := func(ctx context.Context, body []byte) (reply []byte, err error) {
 		err = conn.Invoke(ctx, "/"+group+"/"+topic, &body, &reply)

@@ -9,12 +9,18 @@ import (
 	"github.com/parley-mesh/parley/identity"
 )
 
-const callerName, brokerName = "caller", "broker"
+const brokerName = "broker"
+
+func callerName(i int) string { return fmt.Sprint("caller", i) }
 
 func replicaName(i int) string { return fmt.Sprint("replica", i) }
 
 func issueIdentities(dir string) {
-	names := []string{callerName, brokerName}
+	const mostCallers = 10
+	names := []string{brokerName}
+	for i := range mostCallers {
+		names = append(names, callerName(i))
+	}
 	for i := range replicas {
 		names = append(names, replicaName(i))
 	}

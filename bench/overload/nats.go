@@ -33,37 +33,46 @@ func dialNATS(dir, name, url string) *nats.Conn {
 	return rig.Must(nats.Connect(url, nats.Secure(loadTLS(dir, name)), nats.ErrorHandler(logUnlessDropped)))
 }
 
-func serveNATS(queueLength int) func(dir string) (url string) {
-	return func(dir string) string {
-		url := rig.Must(natsd.Start(server.Options{TLSConfig: loadTLS(dir, brokerName)}))
-		for i := range replicas {
-			conn := dialNATS(dir, replicaName(i), url)
-			queue := make(chan *nats.Msg, queueLength)
-			rig.Must(conn.ChanQueueSubscribe(topic, group, queue))
-			rig.Check(conn.Flush())
-			for range workers {
-				go func() {
-					for m := range queue {
-						answerNATS(m, i)
-					}
-				}()
+func serveNATS(queueLength int) func(at setup) (url string) {
+	return func(at setup) string {
+		const maxPayload = 2 * mib // the default of 1 MiB includes the headers
+		url := rig.Must(natsd.Start(server.Options{Host: at.ip, TLSConfig: loadTLS(at.dir, brokerName), MaxPayload: maxPayload}))
+		for i := range at.replicas {
+			conn, handle := dialNATS(at.dir, replicaName(i), url), at.newHandler(i)
+			if at.workers == 0 {
+				rig.Must(conn.QueueSubscribe(topic, group, func(m *nats.Msg) { go answerNATS(m, handle) }))
+			} else {
+				subscribeWorkers(conn, at.workers, queueLength, handle)
 			}
+			rig.Check(conn.Flush())
 		}
 		return url
 	}
 }
 
-func answerNATS(m *nats.Msg, replica int) {
+func subscribeWorkers(conn *nats.Conn, workers, queueLength int, handle handlerFunc) {
+	queue := make(chan *nats.Msg, queueLength)
+	rig.Must(conn.ChanQueueSubscribe(topic, group, queue))
+	for range workers {
+		go func() {
+			for m := range queue {
+				answerNATS(m, handle)
+			}
+		}()
+	}
+}
+
+func answerNATS(m *nats.Msg, handle handlerFunc) {
 	expiry := rig.Must(strconv.ParseInt(m.Header.Get(deadlineHeader), 10, 64))
 	ctx, cancel := context.WithDeadline(context.Background(), time.Unix(0, expiry))
 	defer cancel()
-	if reply, err := work(ctx, replica); err == nil {
+	if reply, err := handle(ctx); err == nil {
 		rig.Check(m.Respond(reply))
 	}
 }
 
-func connectNATS(dir, url string) (callFunc, func()) {
-	conn := dialNATS(dir, callerName, url)
+func connectNATS(at setup, name, url string) (callFunc, func()) {
+	conn := dialNATS(at.dir, name, url)
 	call := func(ctx context.Context, body []byte) ([]byte, error) {
 		expiry, _ := ctx.Deadline()
 		header := nats.Header{deadlineHeader: {strconv.FormatInt(expiry.UnixNano(), 10)}}

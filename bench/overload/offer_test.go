@@ -13,7 +13,7 @@ const ms = time.Millisecond
 func TestOfferDoesNotWaitForReplies(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := schedule{arrivals: []time.Duration{0, 10 * ms, 20 * ms, 30 * ms}, from: 205 * ms, to: 225 * ms}
-		got := offer(s, func(ctx context.Context, _ []byte) ([]byte, error) {
+		got := limitedGroup.offer(s, func(ctx context.Context, _ []byte) ([]byte, error) {
 			<-ctx.Done()
 			return nil, ctx.Err()
 		})
@@ -28,13 +28,13 @@ func TestOfferDoesNotWaitForReplies(t *testing.T) {
 // schedule, the worker limit and the accounting together.
 func TestGoodputMatchesErlangLossFormula(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		handle := grpcHandler(0, rejectIfBusy)
-		calls := offer(newSchedule(1.0/replicas, time.Minute, 1, 0), func(ctx context.Context, _ []byte) ([]byte, error) {
+		handle := grpcHandler(limitedGroup, 0, rejectIfBusy)
+		calls := limitedGroup.offer(limitedGroup.newSchedule(1.0/replicas, time.Minute, 1, 0), func(ctx context.Context, _ []byte) ([]byte, error) {
 			_, err := handle(nil, ctx, func(any) error { return nil }, nil)
 			return nil, err
 		})
 		const want = 100 * (1 - 32.0/103) / replicas // four workers lose 32/103 of a load of four erlangs
-		if got := (result{}).withRound(calls, time.Minute).goodput[0]; got < want-0.5 || got > want+0.5 {
+		if got := (result{}).withRound(limitedGroup, calls, time.Minute).Goodput[0]; got < want-0.5 || got > want+0.5 {
 			t.Errorf("goodput = %.1f%%, want %.1f%%", got, want)
 		}
 	})

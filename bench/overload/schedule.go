@@ -31,13 +31,13 @@ type schedule struct {
 }
 
 // newSchedule returns Poisson arrivals for a warm-up and a measured interval of the given duration.
-func newSchedule(load float64, duration time.Duration, seed uint64, round int) schedule {
+func (svc service) newSchedule(load float64, duration time.Duration, seed uint64, round int) schedule {
 	rng := rand.New(rand.NewPCG(seed, uint64(round)))
-	s := schedule{from: warmUp(load), to: warmUp(load) + duration}
+	s := schedule{from: svc.warmUp(load), to: svc.warmUp(load) + duration}
 	// Given their number, the arrivals of a Poisson process are independent and uniformly distributed. Fixing
 	// the number makes a short measurement offer exactly the stated load.
 	fill := func(start, length time.Duration) {
-		for range int(math.Round(load * capacity * length.Seconds())) {
+		for range int(math.Round(load * svc.capacity * length.Seconds())) {
 			s.arrivals = append(s.arrivals, start+time.Duration(rng.Int64N(int64(length))))
 		}
 	}
@@ -49,10 +49,10 @@ func newSchedule(load float64, duration time.Duration, seed uint64, round int) s
 
 // warmUp returns the time that queues need to reach their steady state. Above capacity, the wait in a FIFO queue
 // grows by load-1 seconds per second, so a slight overload takes the longest to cause timeouts.
-func warmUp(load float64) time.Duration {
+func (svc service) warmUp(load float64) time.Duration {
 	const maxFillTime = 10 * time.Second
 	if load <= 1 {
-		return 2 * deadline
+		return 2 * svc.deadline
 	}
-	return 2*deadline + time.Duration(min(float64(deadline)/(load-1), float64(maxFillTime)))
+	return 2*svc.deadline + time.Duration(min(float64(svc.deadline)/(load-1), float64(maxFillTime)))
 }

@@ -19,7 +19,7 @@ func TestParseLoads(t *testing.T) {
 }
 
 func TestScheduleIsPoisson(t *testing.T) {
-	s := newSchedule(10, 10*time.Second, 1, 0)
+	s := limitedGroup.newSchedule(10, 10*time.Second, 1, 0)
 	first, _ := slices.BinarySearch(s.arrivals, s.from)
 	measured := s.arrivals[first:]
 	if len(measured) != 30_000 || slices.Max(measured) >= s.to {
@@ -38,7 +38,7 @@ func TestScheduleIsPoisson(t *testing.T) {
 
 func TestScheduleIsSeeded(t *testing.T) {
 	same := func(seed uint64, round int) bool {
-		return slices.Equal(newSchedule(1, time.Second, 1, 0).arrivals, newSchedule(1, time.Second, seed, round).arrivals)
+		return slices.Equal(limitedGroup.newSchedule(1, time.Second, 1, 0).arrivals, limitedGroup.newSchedule(1, time.Second, seed, round).arrivals)
 	}
 	if !same(1, 0) || same(2, 0) || same(1, 1) {
 		t.Error("schedules must be equal exactly if their seeds and rounds are")
@@ -47,7 +47,7 @@ func TestScheduleIsSeeded(t *testing.T) {
 
 func TestWarmUpFillsTheQueue(t *testing.T) {
 	for load, want := range map[float64]float64{0.5: 400, 1: 400, 1.0001: 10_400, 1.1: 2400, 3: 500} {
-		if got := math.Round(milliseconds(warmUp(load))); got != want {
+		if got := math.Round(milliseconds(limitedGroup.warmUp(load))); got != want {
 			t.Errorf("warmUp(%v) = %v ms, want %v", load, got, want)
 		}
 	}

@@ -9,20 +9,29 @@ import (
 )
 
 const (
-	anyPort      = "127.0.0.1:0"
+	loopback     = "127.0.0.1"
 	group        = "workers"
 	topic        = "work"
 	parleyName   = "parley"
 	startTimeout = 30 * time.Second
 )
 
-// A system is one implementation of the service. In its functions, dir is the directory of the identities.
+// A setup is what a process needs to serve or call a service.
+type setup struct {
+	service
+	dir string // of the identities
+	ip  string // of the process
+}
+
+func (at setup) anyPort() string { return at.ip + ":0" }
+
+// A system is one implementation of a service.
 type system struct {
 	name, title string
 	style       string // CSS classes in the chart
 
-	serve   func(dir string) (addr string) // starts all replicas, in a child process
-	connect func(dir, addr string) (call callFunc, disconnect func())
+	serve   func(at setup) (addr string) // starts all replicas, in a child process
+	connect func(at setup, name, addr string) (call callFunc, disconnect func())
 }
 
 var allSystems = []system{
@@ -35,29 +44,28 @@ var allSystems = []system{
 
 func (s system) String() string { return s.name }
 
-// serveIfChild runs a system's replicas if args are those of a child process, and otherwise returns.
-func serveIfChild(args []string) {
-	if len(args) == 3 && args[0] == "replicas" {
-		rig.Serve(rig.Choose(allSystems, args[1])[0].serve(args[2]))
-	}
-}
-
-// start starts the replicas and a caller, and returns when every replica has answered a call.
+// start starts the replicas of limitedGroup in a child process, and a caller in this one.
 func (s system) start(dir string) (call callFunc, stop func()) {
-	addr, stopReplicas := rig.Spawn("replicas", s.name, dir)
-	call, disconnect := s.connect(dir, addr)
-	ctx, cancel := context.WithTimeout(context.Background(), startTimeout)
-	defer cancel()
-	answered := map[byte]bool{}
-	for len(answered) < replicas {
-		reply, err := call(ctx, nil)
-		if err != nil {
-			log.Panicf("%s: only %d of %d replicas answered: %v", s, len(answered), replicas, err)
-		}
-		answered[reply[0]] = true
-	}
+	addr, stopReplicas := rig.SpawnCommand(job{System: s.name, Service: limitedGroup.name, Dir: dir, IP: loopback}.command(replicasRole))
+	call, disconnect := s.connectToAll(setup{limitedGroup, dir, loopback}, callerName(0), addr)
 	return call, func() {
 		disconnect()
 		stopReplicas()
 	}
+}
+
+// connectToAll connects a caller, and returns when every replica has answered a call.
+func (s system) connectToAll(at setup, name, addr string) (call callFunc, disconnect func()) {
+	call, disconnect = s.connect(at, name, addr)
+	ctx, cancel := context.WithTimeout(context.Background(), startTimeout)
+	defer cancel()
+	answered := map[byte]bool{}
+	for len(answered) < at.replicas {
+		reply, err := call(ctx, nil)
+		if err != nil {
+			log.Panicf("%s: only %d of %d replicas answered: %v", s, len(answered), at.replicas, err)
+		}
+		answered[reply[0]] = true
+	}
+	return call, disconnect
 }

@@ -26,7 +26,7 @@ func (n *Internet) AddHost() Host {
 	n.hosts++
 	subnet := fmt.Sprintf("198.%d.%d.", 18+n.hosts>>8, n.hosts&0xff)
 	gateway := subnet + "1"
-	h := Host{newNamespace(n.rig), subnet + "2"}
+	h := Host{namespace: newNamespace(n.rig), Addr: subnet + "2"}
 	n.batch("ip",
 		fmt.Sprintf("link add name port%d up type veth peer name eth0 netns %d", n.hosts, h.pid),
 		fmt.Sprintf("address add %s/30 dev port%d", gateway, n.hosts))

@@ -65,17 +65,27 @@ func (r *Rig) NewNetwork() *Network {
 type Host struct {
 	namespace
 	Addr string
+	port string // the interface of the bridge that leads to the host
 }
 
 // AddHost connects a new host to the network.
 func (n *Network) AddHost() Host {
 	n.hosts++
-	h := Host{newNamespace(n.rig), fmt.Sprintf("10.0.0.%d", n.hosts)}
-	n.ip("link add name port%d master lan up type veth peer name eth0 netns %d", n.hosts, h.pid)
+	h := Host{namespace: newNamespace(n.rig), Addr: fmt.Sprintf("10.0.0.%d", n.hosts), port: fmt.Sprint("port", n.hosts)}
+	n.ip("link add name %s master lan up type veth peer name eth0 netns %d", h.port, h.pid)
 	h.ip("address add %s/24 dev eth0", h.Addr)
 	h.ip("link set eth0 up")
 	h.ip("link set lo up")
 	return h
+}
+
+// LimitRate limits the traffic to a host to mbit Mbit/s, including Ethernet headers. The bridge drops packets that would
+// wait for over 50 ms. It needs tc.
+func (n *Network) LimitRate(h Host, mbit int) {
+	const twoFrames = 2 * 1514
+	burst := max(mbit*1e6/8/100, twoFrames) // 10 ms of traffic, so that a late timer costs no capacity
+	args := fmt.Sprintf("qdisc add dev %s root tbf rate %dmbit burst %d latency 50ms", h.port, mbit, burst)
+	Run(n.Enter().Wrap(n.rig.Command("tc", strings.Fields(args)...)))
 }
 
 // Traffic is [Process.HostTraffic] for a host whose processes come and go.

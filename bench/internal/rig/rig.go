@@ -40,6 +40,9 @@ func New(parley string) *Rig {
 	return r
 }
 
+// NewWithoutAgents returns a rig that starts no agents, and so does not build the parley program.
+func NewWithoutAgents() *Rig { return &Rig{dir: Must(os.MkdirTemp("", "bench"))} }
+
 func goOutput(args ...string) string {
 	cmd := exec.Command("go", args...)
 	cmd.Stderr = os.Stderr
