@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"testing"
+	"time"
 
 	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/net/flush"
@@ -29,18 +30,15 @@ func begin(t *testing.T, conn *sp.RequestConn, body []byte) (wiring.AsyncRequest
 	return q, result
 }
 
-// newDeferringReplier returns a Replier that passes each request to the test to answer. If Later rejects a request,
-// the handler replies "handler".
+// newDeferringReplier returns a Replier that passes each request to the test to answer.
 func newDeferringReplier(t *testing.T, cfg sp.Config) (*sp.Replier, chan wiring.Later) {
 	owed := make(chan wiring.Later, 64)
-	friend.Of(&cfg).Intake = func(in *sp.Inbound, _ *flush.Batch) bool {
-		later, ok := friend.Of(in).Later(in)
-		if ok {
-			owed <- later
-		}
-		return ok
-	}
-	return newReplier(t, func(context.Context, sp.Inbound) []byte { return []byte("handler") }, cfg), owed
+	friend.Of(&cfg).Detaches = true
+	return newReplier(t, func(_ context.Context, in sp.Inbound) []byte {
+		later, _, _ := friend.Of(&in).Later(&in)
+		owed <- later
+		return nil
+	}, cfg), owed
 }
 
 // Replies wait while the queue is full, and must not retain the caller's buffer.
@@ -76,8 +74,8 @@ func TestPendingLaterCountsAgainstInFlightAndDelaysShutdown(t *testing.T) {
 	_, result := begin(t, conn, nil)
 	friend.Of(conn).Flush()
 	later := testwait.Receive(t, "the request", owed)
-	if reply, err := conn.Request(within(t, soon), nil); string(reply) != "handler" {
-		t.Errorf("request beyond InFlight: got %q, %v, want \"handler\"", reply, err)
+	if _, err := conn.Request(within(t, 50*time.Millisecond), nil); !errors.Is(err, context.DeadlineExceeded) || len(owed) > 0 {
+		t.Errorf("request beyond InFlight: got %v and %d more handlers, want a timeout and 0", err, len(owed))
 	}
 	ended := make(chan error, 1)
 	go func() { ended <- rep.Shutdown(within(t, soon)) }()
@@ -135,14 +133,12 @@ func TestAsyncRequestErrorReportsWhetherItWasWritten(t *testing.T) {
 // Messages of about half a chunk are read in place, at any offset in the chunk.
 func TestAsyncRequestsOfMediumSize(t *testing.T) {
 	cfg := quiet(sp.Config{})
-	friend.Of(&cfg).Intake = func(in *sp.Inbound, b *flush.Batch) bool {
-		later, ok := friend.Of(in).Later(in)
-		if ok {
-			later.Reply(nil, in.Body, b)
-		}
-		return ok
-	}
-	rep := newReplier(t, echo, cfg)
+	friend.Of(&cfg).Detaches = true
+	rep := newReplier(t, func(_ context.Context, in sp.Inbound) []byte {
+		later, b, _ := friend.Of(&in).Later(&in)
+		later.Reply(nil, in.Body, b)
+		return nil
+	}, cfg)
 	conn := newRequester(t, rep.URL(), cfg)
 	var bodies [][]byte
 	var results []recipient

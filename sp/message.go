@@ -55,7 +55,7 @@ type Inbound struct {
 	inboundFriend
 
 	Body    []byte   // valid until the handler returns; the handler may modify it; see Take
-	Scratch []byte   // Replier: an empty buffer for the reply, usually of 64 KiB; valid as long as Body
+	Scratch []byte   // Replier: an empty buffer for a reply of up to 1 KiB; valid as long as Body
 	Remote  net.Addr // the peer's address
 	Peer    string   // the peer's authenticated name, or ""
 

@@ -33,46 +33,44 @@ func (inboundAPI) Next(in *Inbound, head [2]byte) bool {
 }
 
 // Attach arranges for tail to be sent after the reply that a Replier's handler is about to return, which
-// avoids copying tail. If Attach returns false, the handler must append tail to the reply itself.
+// avoids copying tail. It returns false if the message did not arrive on a connection.
 func (inboundAPI) Attach(in *Inbound, tail []byte) bool {
-	if in.isInline() {
+	if in.run != nil {
 		in.run.tail = tail
 	}
-	return in.isInline()
+	return in.run != nil
 }
 
-// IsInline reports whether a Replier's handler is running on the goroutine that read the request. Inline
-// handlers for the same connection never run concurrently, even if one of them is slow.
-func (inboundAPI) IsInline(in *Inbound) bool { return in.isInline() }
+// ReadAt returns the time at which the request was read, without the cost of reading the clock. It must be called
+// before Detach.
+func (inboundAPI) ReadAt(in *Inbound) time.Time {
+	if in.run == nil {
+		return time.Now()
+	}
+	return in.run.link.in.ReadAt
+}
 
-func (in *Inbound) isInline() bool { return in.run != nil && in.run.turn != 0 }
-
-// ReadAt returns the time at which the request was read, without the cost of reading the clock. It is valid
-// only in an inline handler (see IsInline) or in Intake.
-func (inboundAPI) ReadAt(in *Inbound) time.Time { return in.run.readAt }
-
-// Detach announces that a Replier's handler is about to block, so that another goroutine takes over reading
-// the connection immediately. Only the handler's goroutine may call it.
+// Detach lets other goroutines read the connection; see configAPI.Detaches. It invalidates all slices of in.Body, and
+// replaces in.Body with one that stays valid until the handler returns. A handler that no longer needs the body saves
+// that copy by setting in.Body to nil. Detach does nothing if it was called before, or for a push.
 func (inboundAPI) Detach(in *Inbound) {
-	if in.isInline() {
-		in.run.link.takeOver(in.run.turn)
+	if in.run != nil {
+		in.run.detach(in)
 	}
 }
 
-// Later takes over the request that was passed to Intake, so that it can be answered asynchronously.
-// ok is false if a limit has been reached or the request came through a bridge.
-func (inboundAPI) Later(in *Inbound) (_ wiring.Later, ok bool) {
-	l, cost := in.run.link, messageCost+len(in.Body)
-	if len(in.run.header) != wire.WordSize || int(l.owed.Load()+l.running.Load()) >= l.s.cfg.InFlight || !l.credit.TryAcquire(cost) {
-		return wiring.Later{}, false
+// Later lets a Replier's handler return nil, and answer its request asynchronously. The batch is flushed soon after
+// the handler has returned. ok is false after Detach, or if the request came through a bridge.
+func (inboundAPI) Later(in *Inbound) (_ wiring.Later, _ *flush.Batch, ok bool) {
+	g := in.run
+	if g == nil || !g.leads || len(g.header) != wire.WordSize {
+		return wiring.Later{}, nil, false
 	}
-	if !l.s.total.TryAcquire(cost) {
-		l.credit.Release(cost)
-		return wiring.Later{}, false
-	}
-	l.owed.Add(1)
-	l.handlers.Add(1)
-	return wiring.Later{Conn: l, Cost: cost, Header: [wire.WordSize]byte(in.run.header)}, true
+	l, size := g.link, len(in.Body)
+	l.s.total.Take(messageCost + size)
+	l.beginRequest(size)
+	l.in.Widen()
+	return wiring.Later{Conn: l, Cost: size, Header: [wire.WordSize]byte(g.header)}, &l.batch, true
 }
 
 func (l *link) ReplyLater(r wiring.Later, head, body []byte, b *flush.Batch) {
@@ -100,9 +98,4 @@ func (l *link) replyInBackground(r wiring.Later, reply []byte) {
 	}()
 }
 
-func (l *link) DropLater(r wiring.Later) {
-	l.credit.Release(r.Cost)
-	l.s.total.Release(r.Cost)
-	l.owed.Add(-1)
-	l.handlers.Done()
-}
+func (l *link) DropLater(r wiring.Later) { l.endRequest(r.Cost, messageCost) }

@@ -3,10 +3,9 @@ package sp
 import (
 	"context"
 	"encoding/binary"
-	"slices"
+	"sync"
 	"time"
 
-	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/sp/internal/stream"
 	"github.com/parley-mesh/parley/sp/internal/wire"
 )
@@ -21,10 +20,9 @@ type Replier struct{ *Socket }
 // part of in.Body or in.Scratch. A reply larger than Config.MaxMessage is dropped, logged and counted. A panic
 // is recovered, logged and counted; see [ErrPanicked].
 //
-// handle is called concurrently. A fast handler runs on the goroutine that reads the connection. If a handler is slow
-// (the threshold is 2 to 20 ms), later requests each get their own goroutine, up to Config.InFlight and
-// Config.TotalBytes. At those limits, the connection is not read. Config.Handling limits the number of handlers across
-// all connections.
+// handle is called concurrently, and a handler that waits delays no other request. Config.InFlight and
+// Config.TotalBytes limit the running handlers. At those limits, the connection is not read. Config.Handling limits
+// the number of handlers across all connections.
 //
 // ctx is canceled when the connection breaks or the Replier is closed. A break is not detected while the
 // connection is not being read, so handlers must enforce their own timeouts.
@@ -43,7 +41,7 @@ func NewReplier(handle func(context.Context, Inbound) []byte, cfg Config) (*Repl
 func answering(info wire.Protocol, handle handler) role {
 	return role{
 		info: info, maxHeader: wire.MaxHops * wire.WordSize, serves: true,
-		read: func(l *link, g *reading) bool { return l.readRequests(g, handle) },
+		read: func(l *link, _ *reading) bool { return l.readRequests(handle) },
 		onFinished: func(l *link) {
 			if l.s.slots != nil {
 				l.s.slots.forget(l)
@@ -56,147 +54,129 @@ func answering(info wire.Protocol, handle handler) role {
 
 type handler = func(context.Context, Inbound) []byte
 
-// readRequests dispatches requests until the connection closes or is interrupted. It returns false if another
-// goroutine has taken over reading.
-func (l *link) readRequests(g *reading, handle handler) bool {
-	var taken intake
-	defer taken.batch.Flush()
+// readRequests serves requests until the connection closes or is interrupted. It returns false if another goroutine
+// has become the leader.
+func (l *link) readRequests(handle handler) bool {
 	for {
 		if l.s.isDraining() {
 			l.dropReady()
+			l.flush()
 			return true
 		}
-		if !l.in.Ready() {
-			taken.batch.Flush()
-			l.out.Flush() // sends the replies to a batch of requests in one write
-		}
+		l.flushIfDue()
 		frame, own, err := l.in.Next()
-		if err != nil {
-			l.out.Flush()
-			l.readFailed(err)
-			return true
+		var header, body []byte
+		if err == nil {
+			header, body, err = wire.SplitRequest(frame)
 		}
-		header, body, err := wire.SplitRequest(frame)
-		switch {
-		case err == nil && header == nil:
-			l.s.stats.malformed.Add(1)
-			l.s.log.Warn("sp: request dropped", "peer", l.remote, "reason", "too many hops")
-			continue
-		case err == nil && len(body) > l.s.cfg.MaxMessage:
+		if err == nil && len(body) > l.s.cfg.MaxMessage {
 			err = wire.Oversized(uint64(len(body)), l.s.cfg.MaxMessage)
-		case err == nil && !l.hadRequest:
-			l.readAnnouncement(header)
 		}
 		switch {
 		case err != nil:
-			l.out.Flush()
+			l.flush()
 			l.readFailed(err)
 			return true
-		case taken.offer(l, header, body):
-		case l.slow.Load() > 0 || l.running.Load() > 0 || l.s.slots != nil:
-			l.out.Flush() // handleAsync may block
-			l.handleAsync(handle, frame, len(header), own)
-		case !l.handleInline(g, handle, header, body, own):
+		case header == nil:
+			l.s.stats.malformed.Add(1)
+			l.s.log.Warn("sp: request dropped", "peer", l.remote, "reason", "too many hops")
+			continue
+		case !l.hadRequest:
+			l.readAnnouncement(header)
+		}
+		g := l.newRequest(header, own)
+		l.serve(g, handle, body)
+		leads := g.leads
+		g.recycle()
+		if !leads && !l.resumeLeading() {
 			return false
 		}
 	}
 }
 
-// handleInline runs the handler on the reading goroutine, and queues the reply without flushing it. It returns false
-// if another goroutine has taken over reading.
-func (l *link) handleInline(g *reading, handle handler, header, body []byte, own bool) bool {
-	lent, scratch := l.in.Chunks()
-	if !l.several.Load() && l.in.Ready() {
-		l.several.Store(true)
-	}
-	l.size, g.size, g.readAt = len(body), len(body), l.in.ReadAt
-	g.turn = l.turn.Add(1) // from here on, another goroutine may take over reading
-	if !l.watching.Load() {
-		l.startWatchdog()
-	}
-	in := Inbound{Body: body, Scratch: scratch[:0], Remote: l.remote, Peer: l.pipe.peer.name, Node: l.pipe.peer.node, run: g}
-	g.own, g.taken = own, false
-	reply, panicked := l.callHandler(handle, &in)
-	tail := g.tail
-	g.tail = nil
-	if panicked && l.takesNotices {
-		l.notify(noticePanicked, header)
-	}
-	if !l.endTurn(g) {
-		if reply != nil {
-			reply = append(reply, tail...)
-			l.charge(len(reply))
-			l.reply(stream.Coalesced, header, reply, nil)
-		}
-		l.releaseRequest(len(body) + len(reply))
-		l.handlers.Done()
-		if lent != nil {
-			stream.PutChunk(lent)
-		}
-		stream.PutChunk(scratch)
-		return false
-	}
-	if reply != nil {
-		l.reply(stream.Deferred, header, reply, tail)
-	}
-	if g.taken {
-		l.in.Keep()
-	}
-	return true
+const scratchSize = 1 << 10
+
+var idleRequests = sync.Pool{New: func() any { return &reading{body: []byte{}, scratch: make([]byte, 0, scratchSize)} }}
+
+func (l *link) newRequest(header []byte, own bool) *reading {
+	g := idleRequests.Get().(*reading)
+	g.link, g.leads, g.own, g.taken, g.header = l, true, own, false, append(g.header[:0], header...)
+	return g
 }
 
-func (l *link) handleAsync(handle handler, frame []byte, header int, own bool) {
-	size := len(frame) - header
-	if own {
+// recycle frees the memory of a request that has been answered.
+func (g *reading) recycle() {
+	if !g.taken {
+		g.buffer.Release()
+	} else if g.leads {
+		g.link.in.Keep()
+	}
+	g.link, g.buffer, g.tail = nil, stream.PooledBuffer{}, nil
+	idleRequests.Put(g)
+}
+
+// serve admits a request, calls the handler and queues the reply.
+func (l *link) serve(g *reading, handle handler, body []byte) {
+	size := len(body)
+	if g.own {
 		size = max(size, l.in.Capacity()) // charge the whole buffer, even if part of it is unused
 	}
 	slots := l.s.slots
-	declinable := slots != nil && l.takesNotices && binary.BigEndian.Uint32(frame)&declinableBit != 0
+	declinable := slots != nil && l.takesNotices && binary.BigEndian.Uint32(g.header)&declinableBit != 0
 	if declinable && slots.isFull() { // decline early, because admit may block
-		slots.decline(l, frame)
+		slots.decline(l, g.header)
 		return
 	}
 	if !l.admit(size) {
 		return
 	}
+	defer func() { l.endRequest(size, handlerCost) }()
 	waits := slots != nil && !slots.tryAcquire()
 	if waits && declinable {
-		l.releaseRequest(size)
-		slots.decline(l, frame)
+		slots.decline(l, g.header)
 		return
 	}
-	var buffer stream.PooledBuffer
-	if own {
-		buffer = l.in.TakeBuffer()
-	} else {
-		frame = slices.Clone(frame)
+	in := Inbound{Body: body, Scratch: g.scratch, Remote: l.remote, Peer: l.pipe.peer.name, Node: l.pipe.peer.node, run: g}
+	if !l.s.cfg.wired().Detaches {
+		g.detach(&in)
 	}
-	l.handlers.Go(func() {
-		await.GrowStack()
-		charged := size
-		defer func() { l.releaseRequest(charged) }()
-		if waits && !slots.acquire(l) {
+	if waits && !slots.acquire(l) {
+		return
+	}
+	reply := l.callHandler(handle, &in)
+	if reply == nil {
+		return
+	}
+	if n := len(reply) + len(g.tail); n > scratchSize { // handlerCost covers a small reply
+		l.charge(n)
+		size += n
+	}
+	if g.leads {
+		l.batch.Flush() // queuing the reply may block
+	}
+	l.reply(stream.Deferred, g.header, reply, g.tail)
+}
+
+// callHandler calls the handler, and returns nil if it panics. It releases the request's slot before the reply is sent,
+// so that the peer's next request finds it free.
+func (l *link) callHandler(handle handler, in *Inbound) (reply []byte) {
+	panicked := true
+	defer func() {
+		if l.s.slots != nil {
+			l.s.slots.release()
+		}
+		if !panicked {
 			return
 		}
-		begun, g := time.Now(), &reading{link: l, own: true}
-		reply, panicked := l.callHandler(handle, &Inbound{Body: frame[header:], Remote: l.remote, Peer: l.pipe.peer.name, Node: l.pipe.peer.node, run: g})
-		if panicked && l.takesNotices {
-			l.notify(noticePanicked, frame)
+		in.run.detach(in) // runtime.Goexit must not end the leader
+		l.pipe.set.reportPanic("handler", l.remote, recover())
+		if l.takesNotices {
+			l.notify(noticePanicked, in.run.header)
 		}
-		if time.Since(begun) > quickHandler {
-			l.slow.Store(slowHandlers)
-		} else {
-			l.slow.Add(-1)
-		}
-		if reply != nil {
-			l.charge(len(reply))
-			charged += len(reply)
-			l.reply(stream.Coalesced, frame[:header], reply, nil)
-		}
-		if !g.taken {
-			buffer.Release()
-		}
-	})
+	}()
+	reply = handle(l.ctx, *in)
+	panicked = false
+	return reply
 }
 
 // reply sends a reply. It blocks while the queue is full, for at most StallTimeout if the peer is not reading.
@@ -225,7 +205,6 @@ func (l *link) dropReady() {
 		}
 		l.drop()
 	}
-	l.out.Flush()
 }
 
 // Shutdown withdraws the offered names and continues serving until their followers have disconnected, for at

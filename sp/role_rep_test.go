@@ -11,7 +11,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/sp"
 )
@@ -299,31 +298,4 @@ func TestTwoRepliersInOneProcess(t *testing.T) {
 	if one.Stats().MessagesIn != 1 || two.Stats().MessagesIn != 2 {
 		t.Errorf("MessagesIn = %d and %d, want 1 and 2", one.Stats().MessagesIn, two.Stats().MessagesIn)
 	}
-}
-
-func TestDetach(t *testing.T) {
-	simulate(t, func(t *testing.T) {
-		second, waited := make(chan struct{}), make(chan time.Duration, 1)
-		rep := newReplier(t, func(_ context.Context, in sp.Inbound) []byte {
-			began := time.Now()
-			friend.Of(&in).Detach(&in)
-			friend.Of(&in).Detach(&in)
-			if string(in.Body) == "first" {
-				<-second
-				waited <- time.Since(began)
-			} else {
-				close(second)
-			}
-			return in.Body
-		}, sp.Config{})
-		peer := dialRaw(t, rep.URL(), protoReq)
-		peer.send(append(request(1, "first"), request(2, "second")...))
-		for range 2 {
-			_, err := peer.recv()
-			must(t, err)
-		}
-		if d := <-waited; d != 0 {
-			t.Errorf("the second request waited %v, want 0", d)
-		}
-	})
 }

@@ -60,54 +60,48 @@ type link struct {
 	backlogBytes atomic.Int64 // bytes read since the graceful shutdown started
 
 	credit *await.ByteSemaphore // limits the memory of received messages
-	inlineHandler
+	serving
 
 	element *list.Element // in Socket.links
 }
 
-// reading holds the state of a goroutine that reads a connection or runs a handler.
+// reading holds the state of the message that a handler is called with.
 type reading struct {
 	link    *link
-	own     bool      // the message has a separate buffer
-	turn    uint64    // link.turn when the running inline handler started; 0 if there is none, or for a Puller
-	size    int       // size of the current request, in bytes
-	readAt  time.Time // when the current request was read
-	header  []byte    // header of the request that is passed to Intake
-	pulling bool      // a Puller's handler is running
-	taken   bool
-	tail    []byte
+	own     bool // the message has a separate buffer
+	taken   bool // the handler has taken that buffer
+	pulling bool // a Puller's handler is running
+
+	// These fields are used for a request.
+	leads   bool                // its goroutine is the leader; see socket_leader.go
+	header  []byte              // the header that the reply must repeat
+	body    []byte              // the memory for a small request that has been detached
+	buffer  stream.PooledBuffer // the memory of a large one
+	scratch []byte              // see Inbound.Scratch
+	tail    []byte              // see inboundAPI.Attach
 }
 
 // runReader is the reading goroutine. It calls role.read, which returns true when there is nothing more to read, or
-// false if another goroutine has taken over. After true, runReader closes the connection. If a handler calls
-// runtime.Goexit, runReader starts a replacement goroutine.
+// false if another goroutine has taken over. After true, runReader closes the connection. If a Puller's handler panics
+// or calls runtime.Goexit, runReader starts a replacement goroutine.
 func (l *link) runReader() {
 	g := &reading{link: l}
-	returned, last := false, false
 	defer func() {
-		if g.pulling { // recovering here avoids a defer for each message
-			l.pipe.set.reportPanic("handler", l.remote, recover())
+		if !g.pulling { // recovering here avoids a defer for each message
+			return
 		}
-		switch {
-		case last:
-			l.end()
-		case returned:
-		case g.turn == 0 || l.endTurn(g):
-			l.out.Flush() // sends the replies to earlier requests
-			if g.taken {
-				l.in.Keep()
-			}
-			l.s.wg.Go(l.runReader)
-		default: // another goroutine has already taken over reading
-			l.releaseRequest(g.size)
-			l.handlers.Done()
+		l.pipe.set.reportPanic("handler", l.remote, recover())
+		if g.taken {
+			l.in.Keep()
 		}
+		l.s.wg.Go(l.runReader)
 	}()
 	if l.predecessor != nil && l.s.role.serves { // handle the messages of the replaced connection first
 		<-l.predecessor
 	}
-	last = l.s.role.read(l, g)
-	returned = true
+	if l.s.role.read(l, g) {
+		l.end()
+	}
 }
 
 func (l *link) end() {
@@ -130,7 +124,6 @@ func (l *link) end() {
 	if l.s.role.sends {
 		l.s.countUnsent(l) // must precede the removal, because Shutdown counts only the listed links
 	}
-	l.stopWatchdog()
 	l.s.mu.Lock()
 	l.s.links.remove(l)
 	l.s.mu.Unlock()
@@ -256,8 +249,8 @@ func (l *link) drop() {
 }
 
 func (l *link) handling() int {
-	n := int(l.running.Load() + l.owed.Load())
-	if l.busy.Load() || l.turn.Load()%2 == 1 {
+	n := int(l.running.Load())
+	if l.busy.Load() {
 		n++
 	}
 	return n

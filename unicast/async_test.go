@@ -409,13 +409,16 @@ func TestMessageIsAnsweredWhenStartDeclinesOrPanics(t *testing.T) {
 func TestBlockedHandleDoesNotDelayStart(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w, h, waits := newWorld(), echoing(nil), newBlock()
-		h.Handler = waits
+		answer := h.start
+		h.Handler, h.start = waits, func(p wiring.Pending, m *unicast.Message, b *flush.Batch) bool {
+			return string(m.Body) != "first" && answer(p, m, b)
+		}
 		w.listen(t, "node2", h, unicast.Config{})
 		m := w.listen(t, "node1", nil, unicast.Config{})
 		first, _ := byRequest(t, t.Context(), m, "node2", "first", time.Minute, wiring.CallOptions{})
 		<-waits.arrived
 		begun := time.Now()
-		if _, err := m.Request(t.Context(), "node2", "t", nil); err != nil || time.Since(begun) >= 5*time.Millisecond { // sp's watchdog would take 10 ms
+		if _, err := m.Request(t.Context(), "node2", "t", nil); err != nil || time.Since(begun) >= 5*time.Millisecond {
 			t.Errorf("got %v after %v, want nil within 5ms", err, time.Since(begun))
 		}
 		close(waits.release)
@@ -468,7 +471,7 @@ func TestStarterRespectsPolicyRoutesAndMiddleware(t *testing.T) {
 		}
 		ctx := t.Context()
 		mux.Route("t", h)
-		expect(ctx, nil, 2, 1)
+		expect(ctx, nil, 3, 0)
 		expect(ctx, nil, 1, 0, unicast.Key("k"))
 		expect(ctx, nil, 3, 0, unicast.TTL(time.Minute))
 		expect(within(t), nil, 0, 3) // HandleTimeout expires before the call's deadline

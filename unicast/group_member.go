@@ -10,6 +10,7 @@ import (
 	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/sp"
 	"github.com/parley-mesh/parley/unicast/internal/jobs"
+	"github.com/parley-mesh/parley/unicast/internal/once"
 )
 
 // recheckSlots is how often a waiting job or slot reservation checks whether the Limiter has replaced its Slots.
@@ -17,11 +18,11 @@ const recheckSlots = 250 * time.Millisecond
 
 func isJob(env *codec.Envelope) bool { return env.Extras.Job.Group != "" }
 
-// runningJob is the context value that describes a job to its handler.
+// runningJob is a job that this member has admitted. It is also the context value that describes it to its handler.
 type runningJob struct {
 	group     string
 	roundTrip time.Duration // measured by the sender
-	slots     *jobs.Slots
+	heldSlot
 }
 
 type jobKey struct{}
@@ -38,11 +39,12 @@ func (e *execution) Value(key any) any {
 	return e.callContext.Value(key)
 }
 
-func jobOf(ctx context.Context) runningJob {
+// jobOf returns the job whose handler has the context ctx, or an empty one.
+func jobOf(ctx context.Context) *runningJob {
 	if j, _ := ctx.Value(jobKey{}).(*runningJob); j != nil {
-		return *j
+		return j
 	}
-	return runningJob{}
+	return new(runningJob)
 }
 
 // slotsFor returns the slots that limit job j, or nil if there is no limit. topic is the topic of its envelope.
@@ -83,22 +85,25 @@ func (g *groups) remainingCapacity(env *codec.Envelope) uint16 {
 	return uint16(1 + g.slotsFor(j, env.Topic).Capacity(j.RTT))
 }
 
-func (g *groups) handle(e *execution, env *codec.Envelope, in *sp.Inbound) (s codec.Status, text string, body []byte) {
+// admit gives a job its slot, and records that in e. It returns false and the answer if it rejects the job, or has
+// started it in the background.
+func (g *groups) admit(e *execution, env *codec.Envelope, in *sp.Inbound) (_ once.Answer, ok bool) {
 	m, j := g.m, &env.Extras.Job
-	count := g.countersOf(j)
-	count.active.Add(1) // must precede the membership check, or DrainGroup could miss the job
-	defer count.active.Add(-1)
+	job := &runningJob{group: j.Group, roundTrip: jobs.BoundRTT(j.RTT)}
+	job.count = g.countersOf(j)
+	job.count.active.Add(1) // must precede the membership check, or DrainGroup could miss the job
+	defer job.count.active.Add(-1)
 	if !g.serves(j, env.Topic) {
 		// The sender's member list is out of date. It tries another member.
-		return m.countResult(env, codec.StatusBusy), notAMember(j.Group), nil
+		return m.reject(env, codec.StatusBusy, notAMember(j.Group)), false
 	}
-	job := &runningJob{j.Group, jobs.BoundRTT(j.RTT), g.slotsFor(j, env.Topic)}
+	job.slots = g.slotsFor(j, env.Topic)
 	background := env.Kind == codec.KindPush || env.Extras.Accept
 	if background {
 		// The reply is sent before the handler runs, so check now that the topic has a handler.
 		h, s, text := m.checkTopic(env, in)
 		if s != codec.StatusOK {
-			return m.countResult(env, s), text, nil
+			return m.reject(env, s, text), false
 		}
 		if _, queues := h.(*Inbox); queues {
 			// An Inbox never blocks, so it needs no goroutine.
@@ -108,27 +113,44 @@ func (g *groups) handle(e *execution, env *codec.Envelope, in *sp.Inbound) (s co
 			job.slots = g.background.unwrap()
 		}
 	}
-	slot := &heldSlot{slots: job.slots, count: count}
 	if job.slots != nil {
-		slot.arrived = time.Now()
+		job.arrived = time.Now()
 		if s, text := g.takeSlot(e, job.slots, env, in); s != codec.StatusOK {
-			count.rejected.Add(1)
-			return m.countResult(env, s), text, nil
+			job.count.rejected.Add(1)
+			return m.reject(env, s, text), false
 		}
-		slot.begun = time.Now()
+		job.begun = time.Now()
 	}
 	if background {
-		return g.runInBackground(job, slot, newBacklogItem(env, in, m.enterHandler(in))), "", nil
+		return once.Answer{Status: g.runInBackground(job, newBacklogItem(env, in, m.enterHandler(in)))}, false
 	}
+	job.begin()
 	e.job = job
-	if j.Place > 0 && protocol.IsReserved(env.Topic) {
+	return once.Answer{}, true
+}
+
+// handlerContext returns the context for the handler of env.
+func (e *execution) handlerContext(env *codec.Envelope) context.Context {
+	if env.Extras.Job.Place > 0 && protocol.IsReserved(env.Topic) {
 		// The handler of an outbox job can free its slot early, before its result is written to disk.
-		return g.run(wiring.WithJobSlot(e, slot), slot, env, in)
+		return wiring.WithJobSlot(e, &e.job.heldSlot)
 	}
-	if isSheddable(env) {
-		defer job.slots.Observe(env.Topic, slot.begun, e.Until, j.Ticket != 0)
+	return e
+}
+
+func (job *runningJob) begin() {
+	job.count.active.Add(1)
+	job.count.running.Add(1)
+}
+
+// finish counts the result of a job that has begun, and frees its slot.
+func (job *runningJob) finish(env *codec.Envelope, a once.Answer) {
+	var took time.Duration
+	if job.slots != nil {
+		took = time.Since(job.begun)
 	}
-	return g.run(e, slot, env, in)
+	job.release(job.count.record(handlerStatus(env, a.Status, a.Body), took))
+	job.count.active.Add(-1)
 }
 
 func (g *groups) takeSlot(e *execution, slots *jobs.Slots, env *codec.Envelope, in *sp.Inbound) (codec.Status, string) {
@@ -143,12 +165,10 @@ func (g *groups) takeSlot(e *execution, slots *jobs.Slots, env *codec.Envelope, 
 	if !admitted {
 		return codec.StatusBusy, ""
 	}
-	if !a.Quick {
-		detach(in)
-	}
 	if a.Granted == nil {
 		return codec.StatusOK, ""
 	}
+	detachWithBody(env, in)
 	return g.awaitSlot(e, slots, a, env)
 }
 
@@ -228,39 +248,22 @@ func (g *groups) slotsReplaced(slots *jobs.Slots, env *codec.Envelope) bool {
 	return slots != g.background.unwrap() && slots != g.slotsFor(&env.Extras.Job, env.Topic)
 }
 
-func (g *groups) run(ctx context.Context, slot *heldSlot, env *codec.Envelope, in *sp.Inbound) (s codec.Status, text string, body []byte) {
-	s = codec.StatusHandlerPanic // reported if the handler calls runtime.Goexit
-	slot.count.running.Add(1)
-	defer func() { slot.release(slot.count.record(handlerStatus(env, s, body), time.Since(slot.begun))) }()
-	return g.m.handle(ctx, env, in)
-}
-
-func (g *groups) runInBackground(job *runningJob, slot *heldSlot, item backlogItem) codec.Status {
-	m, count := g.m, slot.count
+func (g *groups) runInBackground(job *runningJob, item backlogItem) codec.Status {
+	m := g.m
+	job.begin()
 	// item.gate is nil if Shutdown started after the job was admitted.
 	if item.gate != nil {
-		count.active.Add(1)
-		leave := func() {
-			count.active.Add(-1)
-			item.gate.Leave()
-		}
 		if m.tasks.Start(func() {
-			defer leave()
-			s, text, _ := g.run(context.WithValue(m.ctx, jobKey{}, job), slot, &item.env, item.in)
-			m.reportUnawaited(&item.env, s, text)
+			a := once.Answer{Status: codec.StatusHandlerPanic} // counted if the handler calls runtime.Goexit
+			defer item.gate.Leave()
+			defer func() { job.finish(&item.env, a) }()
+			a.Status, a.Text, a.Body = m.handle(context.WithValue(m.ctx, jobKey{}, job), &item.env, item.in)
+			m.reportUnawaited(&item.env, a.Status, a.Text)
 		}) {
 			return codec.StatusOK
 		}
-		leave()
+		item.gate.Leave()
 	}
-	job.slots.Finish(0)
+	job.finish(&item.env, once.Answer{Status: codec.StatusClosing})
 	return m.countResult(&item.env, codec.StatusClosing)
-}
-
-// detach lets another goroutine take over reading the connection, because the current request may block. in may be
-// nil.
-func detach(in *sp.Inbound) {
-	if in != nil {
-		inbound.Detach(in)
-	}
 }

@@ -17,13 +17,13 @@ import (
 
 // verify checks env against the connection's certificate and the policy. All per-sender state depends on this check.
 // If env claims a false sender, verify replaces env.From with the authenticated name.
-func (m *Messenger) verify(env *codec.Envelope, in *sp.Inbound) (codec.Status, string) {
+func (m *Messenger) verify(conn *inboundConn, env *codec.Envelope, in *sp.Inbound) (codec.Status, string) {
 	id := m.cfg.identity
 	if id == nil {
 		// Without certificates, names cannot be verified and there is no policy.
 		return codec.StatusOK, ""
 	}
-	p, err := friend.Of(id).Known(in.Peer)
+	p, err := conn.authenticate(id, in)
 	if err == nil && p.Name != env.From {
 		err = fmt.Errorf("the message is from %s, but claims to be from %s", p.Name, env.From)
 		env.From = p.Name
@@ -45,22 +45,22 @@ func (m *Messenger) verify(env *codec.Envelope, in *sp.Inbound) (codec.Status, s
 	return m.countResult(env, codec.StatusForbidden), ""
 }
 
-func (m *Messenger) isAuthentic(env *codec.Envelope, in *sp.Inbound) bool {
+func (m *Messenger) isAuthentic(conn *inboundConn, env *codec.Envelope, in *sp.Inbound) bool {
 	if m.cfg.identity == nil {
 		return true
 	}
-	p, err := friend.Of(m.cfg.identity).Known(in.Peer)
+	p, err := conn.authenticate(m.cfg.identity, in)
 	return err == nil && p.Name == env.From
 }
 
-// isProven reports whether verify would accept the application call env. It has no side effects.
-func (m *Messenger) isProven(env *codec.Envelope, in *sp.Inbound) bool {
-	id := m.cfg.identity
-	if id == nil {
-		return true
+// authenticate returns the holder of the connection's certificate, or an error if it has been revoked. It repeats the
+// check only when the revocations may have changed.
+func (conn *inboundConn) authenticate(id *identity.Identity, in *sp.Inbound) (_ *identity.Peer, err error) {
+	if rules := id.Changed(); conn.peer == nil || conn.peerRules != rules {
+		conn.peerRules = rules
+		conn.peer, err = friend.Of(id).Known(in.Peer)
 	}
-	p, err := friend.Of(id).Known(in.Peer)
-	return err == nil && p.Name == env.From && id.Allows(p, env.Kind.String(), env.Topic)
+	return conn.peer, err
 }
 
 // allows reports whether the policy allows peer to send the given kind of message on topic. peer has the form of

@@ -47,19 +47,17 @@ func (m *Messenger) dispatch(ctx context.Context, env *codec.Envelope, in *sp.In
 	if h == nil {
 		return nil, noListener(env.Topic)
 	}
-	if isStarter(h) {
-		// Enable onIntake for later calls. Handle may block for a long time, so let another goroutine read the
-		// connection.
-		m.hasStarter.Store(true)
-		detach(in)
-	}
 	var msg Message
-	msg.fill(env, in)
-	if !borrows {
+	if borrows {
+		detachWithBody(env, in)
+		msg.fill(env, in)
+		if e, ok := ctx.(*execution); ok {
+			e.lent = in != nil // the reply may alias the body
+		}
+	} else {
+		msg.fill(env, in)
 		msg.Body = ownedBody(in, env.Body)
-	} else if e, ok := ctx.(*execution); ok {
-		// The reply may alias the connection's buffer, so it must be copied before it is cached for retries.
-		e.lent = in != nil
+		detach(in)
 	}
 	t := &m.timings.handlers[env.Kind]
 	span := t.Start(env.ID.Seq())

@@ -46,9 +46,12 @@ func (m *Messenger) routeReserved(ctx context.Context, env *codec.Envelope, in *
 	}
 	ctx = m.withCaller(ctx, in)
 	if r.borrows {
-		return r.fn(ctx, env.From, env.Body)
+		detachWithBody(env, in)
+	} else {
+		env.Body = ownedBody(in, env.Body)
+		detach(in)
 	}
-	return r.fn(ctx, env.From, ownedBody(in, env.Body))
+	return r.fn(ctx, env.From, env.Body)
 }
 
 // Reserve routes messages on topic, which must begin with '$', to fn instead of the Handler. Passing a nil fn

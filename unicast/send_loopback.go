@@ -50,7 +50,7 @@ func (o *loopback) exchange(c *callState, m *Messenger, env codec.Envelope) ([]b
 	env.Timeout = c.timeout(time.Now())
 	env.Body = copied(env.Body)
 	replies := make(chan codec.Reply, 1)
-	e := m.newExecution()
+	e := m.newExecution(&env, time.Now())
 	started := m.tasks.Start(func() {
 		reply := codec.Reply{Status: codec.StatusHandlerPanic, Text: goexitText}
 		defer func() {
@@ -61,7 +61,8 @@ func (o *loopback) exchange(c *callState, m *Messenger, env codec.Envelope) ([]b
 		if env.Kind == codec.KindPing {
 			reply.Status, reply.Text, reply.Body = m.admit(m.ctx, &env, nil)
 		} else {
-			reply.Status, reply.Text, reply.Body = m.perform(e, &env, nil)
+			a := m.perform(e, &env, nil)
+			reply.Status, reply.Text, reply.Body = a.Status, a.Text, a.Body
 		}
 	})
 	if !started {

@@ -30,12 +30,10 @@ type Completion interface {
 }
 
 // Starter is a unicast.Handler that can answer messages asynchronously, without a blocked goroutine for each one.
-// Its Handle method may block for a long time, so the Messenger never calls Handle on the goroutine that reads
-// a connection. M is unicast.Message.
+// M is unicast.Message.
 //
-// Some messages go to Handle instead of Start: the first message that the Messenger receives, Accepted
-// messages, messages that have to wait, and messages from this node or through a relay. A Starter that is
-// wrapped in middleware or another Handler is treated as an ordinary Handler.
+// Some messages go to Handle instead of Start: Accepted messages, queries, messages that had to wait, and messages from
+// this node. A Starter that is wrapped in middleware or another Handler is treated as an ordinary Handler.
 type Starter[M any] interface {
 	// Start begins handling a Send or Request whose sender is waiting for the result. If it returns true, it
 	// must arrange for [Pending.Finish] to be called. If it returns false, it must have done nothing, and the

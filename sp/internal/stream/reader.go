@@ -31,8 +31,7 @@ type Reader struct {
 
 	inPlace     int // the largest message that is returned in chunk
 	chunk       *Chunk
-	scratch     *Chunk // reply buffer for a handler whose request is in chunk
-	r, w        int    // chunk[r:w] holds the unconsumed data
+	r, w        int // chunk[r:w] holds the unconsumed data
 	large       *body
 	want        int // size of the large message being read, or 0
 	have        int // bytes of that message read so far
@@ -169,18 +168,6 @@ func (b PooledBuffer) Release() {
 	if b.large != nil {
 		putBody(b.large)
 	}
-}
-
-// Split makes r continue with new buffers, so that another goroutine can read while a handler still uses the last
-// message and the scratch chunk. The handler's goroutine must release both chunks, which it got from Chunks.
-func (r *Reader) Split() (left *Chunk) {
-	left, r.large, r.scratch = r.chunk, nil, nil
-	if left != nil {
-		r.chunk = GetChunk()
-		r.w = copy(r.chunk[:], left[r.r:r.w])
-		r.r = 0
-	}
-	return left
 }
 
 func (r *Reader) beginLarge(n int) {
@@ -338,10 +325,6 @@ func (r *Reader) ReleaseBuffers() {
 		PutChunk(r.chunk)
 		r.chunk, r.r, r.w = nil, 0, 0
 	}
-	if r.scratch != nil {
-		PutChunk(r.scratch)
-		r.scratch = nil
-	}
 	if r.large != nil && r.want == 0 {
 		putBody(r.large)
 		r.large = nil
@@ -409,12 +392,4 @@ func (r *Reader) NextIf(head [2]byte, message *[]byte) bool {
 	r.count(int(size))
 	*message = r.chunk[from:r.r:r.r]
 	return true
-}
-
-// Chunks returns the chunk of the last small message, or nil, and a scratch chunk for its reply.
-func (r *Reader) Chunks() (current, scratch *Chunk) {
-	if r.scratch == nil {
-		r.scratch = GetChunk()
-	}
-	return r.chunk, r.scratch
 }

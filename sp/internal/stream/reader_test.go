@@ -26,14 +26,8 @@ func testReader(conn net.Conn, raw syscall.RawConn, most int, stall time.Duratio
 	return NewReader(conn, raw, most, stall, 0, &Counters{})
 }
 
-// A kept is a message whose memory the Reader must not reuse.
-type kept struct {
-	b    []byte
-	left *Chunk
-}
-
-// Messages are returned once and in order, however the input is split and interrupted. Memory that was kept or split
-// off is not reused.
+// Messages are returned once and in order, however the input is split and interrupted. Memory that was kept is not
+// reused.
 func TestReaderModel(t *testing.T) {
 	t.Parallel()
 	forEachConnKind(t, func(t *testing.T, kind connKind) {
@@ -101,7 +95,7 @@ func readerModel(t *testing.T, kind connKind, poll time.Duration) {
 		return in.interrupted.Load()
 	})
 	r := rand.New(rand.NewPCG(2, 20))
-	var all []kept
+	var all [][]byte
 	interrupts := 0
 	for seq := 0; seq < n; {
 		b, own, err := in.Next()
@@ -127,10 +121,8 @@ func readerModel(t *testing.T, kind connKind, poll time.Duration) {
 		case 0:
 			if own {
 				in.Keep()
-				all = append(all, kept{b: b})
+				all = append(all, b)
 			}
-		case 1:
-			all = append(all, kept{b: b, left: in.Split()})
 		default: // handlers may modify the message
 			for i := range min(len(b), 64) {
 				b[i] = 0xDD
@@ -156,14 +148,11 @@ func readerModel(t *testing.T, kind connKind, poll time.Duration) {
 	}
 }
 
-func checkKept(t *testing.T, all []kept) []kept {
+func checkKept(t *testing.T, all [][]byte) [][]byte {
 	t.Helper()
 	for _, k := range all {
-		if _, _, err := checkContent(k.b); err != nil {
+		if _, _, err := checkContent(k); err != nil {
 			t.Fatalf("kept memory was reused: %v", err)
-		}
-		if k.left != nil {
-			PutChunk(k.left)
 		}
 	}
 	return all[:0]
@@ -236,16 +225,15 @@ func TestIdleReaderHoldsNoMemory(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
-			in.scratch = GetChunk()
-			for wait := time.Millisecond; in.scratch != nil && wait < late; wait *= 2 { // retries until the reader has become idle
+			for wait := time.Millisecond; (in.chunk != nil || in.large != nil) && wait < late; wait *= 2 { // retries until the reader has become idle
 				time.AfterFunc(wait, in.Interrupt)
 				if _, _, err := in.Next(); !errors.Is(err, ErrInterrupted) {
 					t.Fatal(err)
 				}
 				in.Resume()
 			}
-			if in.chunk != nil || in.large != nil || in.scratch != nil {
-				t.Errorf("after %d bytes: holds chunk %v, large %v, scratch %v, want none", size, in.chunk != nil, in.large != nil, in.scratch != nil)
+			if in.chunk != nil || in.large != nil {
+				t.Errorf("after %d bytes: holds chunk %v, large %v, want none", size, in.chunk != nil, in.large != nil)
 			}
 		}
 	})

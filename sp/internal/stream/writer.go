@@ -296,6 +296,13 @@ func (w *Writer) Flush() {
 	w.mu.Unlock()
 }
 
+// FlushSoon is like Flush, but first lets other goroutines add their messages.
+func (w *Writer) FlushSoon() {
+	w.mu.Lock()
+	w.beginIfIdleLocked(Coalesced)
+	w.mu.Unlock()
+}
+
 func (w *Writer) beginIfIdleLocked(u Urgency) {
 	if !w.busy && len(w.segments) > 0 && w.err == nil {
 		w.beginLocked(u)

@@ -50,12 +50,6 @@ func ContentOf(env *codec.Envelope) Content {
 // Begin records c as its content and returns true, and the caller must call Finish. If the key is new and the limit is
 // reached, Begin returns nil.
 func (x *Keys) Begin(from, key string, c Content) (one *Keyed, mine bool) {
-	return x.BeginIf(from, key, c, func() bool { return true })
-}
-
-// BeginIf is like Begin, but records a new key only if admit returns true. It calls admit with x.mu held, so that no
-// duplicate can wait for a message that is not admitted.
-func (x *Keys) BeginIf(from, key string, c Content, admit func() bool) (one *Keyed, mine bool) {
 	ids := idsOf(from, c.Kind, c.Topic, key)
 	x.mu.Lock()
 	defer x.mu.Unlock()
@@ -63,7 +57,7 @@ func (x *Keys) BeginIf(from, key string, c Content, admit func() bool) (one *Key
 	if first := x.find(ids); first != nil {
 		return first, false
 	}
-	if !x.accepts(from) || !admit() {
+	if !x.accepts(from) {
 		return nil, false
 	}
 	one = x.add(ids, from)

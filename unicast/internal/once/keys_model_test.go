@@ -55,9 +55,8 @@ func (m *keysMachine) begin(t *rapid.T) {
 	if c.isScoped {
 		key = protocol.BindKey(content.Kind.String(), c.topic, c.key)
 	}
-	isAllowed := rapid.IntRange(0, 5).Draw(t, "admission") < 5
-	got, isFirst := m.keys.BeginIf(c.from, key, content, func() bool { return isAllowed })
-	isAdmitted := isAllowed && len(m.records) < m.keys.Limit
+	got, isFirst := m.keys.Begin(c.from, key, content)
+	isAdmitted := len(m.records) < m.keys.Limit
 	switch original := m.original(c); {
 	case original != nil:
 		if got != original.real || isFirst {

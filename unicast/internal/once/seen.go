@@ -58,17 +58,12 @@ type Seen struct {
 	contacts lru.Map[string, Contact] // keyed by sender name
 }
 
-// A shard holds the lock and the counters for a subset of the windows, selected by instance ID.
+// A shard holds the lock for a subset of the windows, selected by instance ID.
 type shard struct {
 	latest atomic.Pointer[window] // the most recently used window, which avoids a lookup in Seen.senders
 
-	mu    sync.Mutex // also guards the shard's windows
-	tally Tally
+	mu sync.Mutex // also guards the shard's windows
 }
-
-// Tally counts, by kind, the messages admitted by BeginNew. It is updated under the window's lock, which avoids
-// atomic operations.
-type Tally [codec.KindRequest + 1]struct{ Received, Bytes, Handled, Running uint64 }
 
 // A window records which of a sender's recent sequence numbers have been seen, in a sliding bitmap as in RFC 6479. It
 // also holds the results of those messages.
@@ -96,7 +91,6 @@ const runningLists = 64
 type Run struct {
 	Context *wait.Lazy // the handler's context
 
-	tallied codec.Kind // the kind under which the Tally counts the run; 0 if it is not counted
 	seq     uint64
 	w       *window // the sender's window
 	next    *Run
@@ -117,21 +111,6 @@ const (
 	IsAnswered           // the original has been handled, and its answer is known
 	IsForgotten          // the original may have been handled, so the message must not be handled
 )
-
-// BeginNew records that e is handling the call with sequence number seq. The envelope argument supplies the sender and
-// kind. If the number is not new, BeginNew records nothing and returns false. Otherwise, the caller must call Finish.
-func (s *Seen) BeginNew(e *Run, like *codec.Envelope, seq uint64, size int) bool {
-	w := s.of(windowKey{like.From, like.ID.Instance(), callSpace(seq)})
-	w.mu.Lock()
-	first, _ := w.markLocked(seq)
-	if first {
-		w.beginLocked(e, seq)
-		t := &w.tally[like.Kind]
-		e.tallied, t.Received, t.Bytes, t.Running = like.Kind, t.Received+1, t.Bytes+uint64(size), t.Running+1
-	}
-	w.mu.Unlock()
-	return first
-}
 
 // Begin returns the state of the message env. If the message is new, Begin records that e is handling it, and the
 // caller must call Finish.
@@ -162,20 +141,18 @@ func (s *Seen) Begin(e *Run, env *codec.Envelope) (Progress, *Waiters, Answer) {
 }
 
 // Finish records the answer for e and wakes its waiters. If lent is set, the body is borrowed and Finish copies it.
+// It does nothing unless Begin has recorded e.
 func (s *Seen) Finish(e *Run, a Answer, lent bool) {
 	w, seq := e.w, e.seq
+	if w == nil {
+		return
+	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for slot := &w.running[seq%runningLists]; *slot != nil; slot = &(*slot).next {
 		if *slot == e {
 			*slot, e.next = e.next, nil
 			break
-		}
-	}
-	if t := &w.tally[e.tallied]; e.tallied != 0 {
-		t.Running--
-		if a.Status == codec.StatusOK {
-			t.Handled++
 		}
 	}
 	if inWindow := w.top/64-seq/64 < windowWords; inWindow && a.Status == codec.StatusOK && a.Body == nil {
@@ -209,18 +186,6 @@ func (s *Seen) Cancel(from string, id codec.ID) (running bool) {
 		e.Context.Stop()
 	}
 	return e != nil
-}
-
-func (s *Seen) Tally() (sum Tally) {
-	for i := range s.shards {
-		s.shards[i].mu.Lock()
-		for kind, t := range s.shards[i].tally {
-			k := &sum[kind]
-			k.Received, k.Bytes, k.Handled, k.Running = k.Received+t.Received, k.Bytes+t.Bytes, k.Handled+t.Handled, k.Running+t.Running
-		}
-		s.shards[i].mu.Unlock()
-	}
-	return sum
 }
 
 // Contact records when the first message from a sender's latest instance arrived.

@@ -39,7 +39,6 @@ type call struct {
 	usedIn     int  // the epoch in which a copy or a cancellation last arrived; 0 if none has
 	handledIn  int  // the epoch in which the handler last started; 0 if it never has
 	run        *Run // while the handler runs
-	isTallied  bool
 	waiters    *Waiters
 	answer     Answer
 	isInWindow bool // the answer may be stored as a bit of the window
@@ -55,7 +54,6 @@ type seenMachine struct {
 	seen      *Seen
 	streams   []*callStream
 	calls     []*call
-	tally     Tally
 	lastLoss  time.Time // of the latest eviction or restart
 	instances uint64    // the number of instances that floods have introduced
 }
@@ -116,15 +114,8 @@ func (m *seenMachine) deliverCopy(t *rapid.T) {
 }
 
 func (m *seenMachine) deliver(t *rapid.T, c *call, extras codec.Extras) {
-	const size = 10
 	env, run := &codec.Envelope{Kind: c.kind, ID: c.id, From: c.from, Extras: extras}, newRun()
-	var got Progress
-	var waiters *Waiters
-	var answer Answer
-	isTallied := !extras.Resent && rapid.Bool().Draw(t, "fast path") && m.seen.BeginNew(run, env, c.id.Seq(), size)
-	if !isTallied {
-		got, waiters, answer = m.seen.Begin(run, env)
-	}
+	got, waiters, answer := m.seen.Begin(run, env)
 	want, mayBeForgotten := m.expect(c, extras)
 	if got != want && (got != IsForgotten || !mayBeForgotten) {
 		t.Fatalf("%+v with %+v: got progress %d, want %d", c, extras, got, want)
@@ -132,7 +123,7 @@ func (m *seenMachine) deliver(t *rapid.T, c *call, extras codec.Extras) {
 	c.noteArrival()
 	switch got {
 	case IsNew:
-		c.handledIn, c.run, c.isTallied, c.waiters = c.epoch, run, isTallied, nil
+		c.handledIn, c.run, c.waiters = c.epoch, run, nil
 	case IsRunning:
 		if waiters == nil || c.waiters != nil && waiters != c.waiters {
 			t.Fatalf("%v: got the waiters %p, want the same for all copies", c.id, waiters)
@@ -142,11 +133,6 @@ func (m *seenMachine) deliver(t *rapid.T, c *call, extras codec.Extras) {
 		if !sameAnswer(answer, c.answer) {
 			t.Fatalf("%v: got the answer %+v, want %+v", c.id, answer, c.answer)
 		}
-	}
-	if isTallied {
-		m.tally[c.kind].Received++
-		m.tally[c.kind].Bytes += size
-		m.tally[c.kind].Running++
 	}
 }
 
@@ -187,12 +173,6 @@ func (m *seenMachine) finish(t *rapid.T) {
 	}
 	if c.waiters != nil && (!isClosed(c.waiters.Done) || !sameAnswer(c.waiters.Answer, c.answer)) {
 		t.Fatalf("%v: the waiters got %+v (done: %v), want %+v", c.id, c.waiters.Answer, isClosed(c.waiters.Done), c.answer)
-	}
-	if c.isTallied {
-		m.tally[c.kind].Running--
-		if c.answer.Status == codec.StatusOK {
-			m.tally[c.kind].Handled++
-		}
 	}
 	c.run = nil
 	c.isInWindow = c.answer.Status == codec.StatusOK && c.answer.Body == nil && c.top < c.id.Seq()+ringSize
@@ -243,7 +223,7 @@ func (m *seenMachine) flood(name func() string) {
 }
 
 func (m *seenMachine) restart(isSameInstance bool) {
-	m.seen, m.tally = &Seen{Reopened: isSameInstance}, Tally{}
+	m.seen = &Seen{Reopened: isSameInstance}
 	m.seen.Start(time.Now())
 	for _, c := range m.calls {
 		c.run = nil
@@ -261,19 +241,15 @@ func (m *seenMachine) lose(senders ...string) {
 	m.lastLoss = time.Now()
 }
 
-func (m *seenMachine) compareTally(t *rapid.T) {
-	time.Sleep(time.Millisecond) // gives each action a distinct time
-	if got := m.seen.Tally(); got != m.tally {
-		t.Fatalf("got the tally %+v, want %+v", got, m.tally)
-	}
-}
+// tick gives each action a distinct time.
+func tick(*rapid.T) { time.Sleep(time.Millisecond) }
 
 func TestCallIsHandledAtMostOnceAndCopiesGetSameAnswer(t *testing.T) {
 	property.Check(t, testwait.Size(400, 4000), func(t *rapid.T) {
 		rapid.SyncTest(t, func(t *rapid.T) {
 			m := newSeenMachine()
 			actions := map[string]func(*rapid.T){
-				"send": m.send, "copy": m.deliverCopy, "another copy": m.deliverCopy, "finish": m.finish, "": m.compareTally,
+				"send": m.send, "copy": m.deliverCopy, "another copy": m.deliverCopy, "finish": m.finish, "": tick,
 			}
 			// Cases with one stream and no disturbance reach the states in which calls of one window interact.
 			if rapid.Bool().Draw(t, "one stream") {
