@@ -200,3 +200,40 @@ func TestMiddlewareWrapsSubscriptions(t *testing.T) {
 		arrived.want(t, "early.one first second kept=false", "kept first second kept=true", "job first@workers second@workers kept=false")
 	})
 }
+
+func TestEveryCallCarriesATokenAndATrace(t *testing.T) {
+	simulate(t, func(t *testing.T, c *parleytest.Cluster) {
+		arrived := startReceiver(t, c)
+		b := c.Start(parley.Config{Name: "b", DataDir: t.TempDir(),
+			Intercept: func(ctx context.Context, call *parley.Call, next func(context.Context) error) error {
+				call.Headers.Set("op", "traced")
+				return next(ctx)
+			}})
+		c.Converge()
+		send := func(token string) map[string]error {
+			headers, err := parley.NewHeaders("user", token)
+			must(t, err)
+			ctx := parley.WithHeaders(t.Context(), headers)
+			errs := map[string]error{"group": parley.Send(ctx, b, "@all", "t", 0)}
+			for call, err := range callsWithTopic(ctx, b, "t") {
+				if call != "BestEffort" && call != "Subscribe" {
+					errs[call] = err
+				}
+			}
+			return errs
+		}
+		fits := strings.Repeat("x", 8<<10-len("user"+"op"+"traced"))
+		for call, err := range send(fits) {
+			if err != nil {
+				t.Errorf("%s: %v", call, err)
+			}
+		}
+		for call, err := range send(fits + "x") {
+			if err == nil || !strings.Contains(err.Error(), "the limit is 8192 bytes") || strings.Contains(err.Error(), "xxx") {
+				t.Errorf("%s with a header that does not fit: got %v, want the limit and no value", call, err)
+			}
+		}
+		time.Sleep(time.Minute)
+		arrived.want(t, append(slices.Repeat([]string{"traced/" + fits}, 9), "/", "/")...)
+	})
+}

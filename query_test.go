@@ -165,7 +165,7 @@ func TestAskAllKeepsTheSlotOfARunningHandler(t *testing.T) {
 func TestAskAllRejectsHeadersWithoutRoomForItsID(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := startFleet(t, "web")
-		headers, _ := codec.NewHeaders("h", strings.Repeat("x", 1000))
+		headers, _ := codec.NewHeaders("h", strings.Repeat("x", 8170))
 		for _, err := range parley.AskAll[string](codec.WithHeaders(t.Context(), headers), f.asker, "web", "name", struct{}{}, parley.QueryOptions{}) {
 			if err == nil || !strings.Contains(err.Error(), "leave no room") || len(f.asked) > 0 {
 				t.Errorf("got %v and the handlers of %v, want a refusal and none", err, f.asked)

@@ -203,7 +203,7 @@ func (d *directNode) receiveDirect(payload []byte) {
 	receive(payload)
 }
 
-func (d *directNode) MaxReserved() int { return d.maxBatch }
+func (d *directNode) MaxReserved() int { return d.maxBatch + wiring.LargeHeaderSpace }
 
 func (d *directNode) Reserve(topic string, fn func(context.Context, string, []byte) ([]byte, error)) error {
 	if topic != protocol.TopicBroadcastBatch {

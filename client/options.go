@@ -39,7 +39,7 @@ func checkedOption(o api.Option, set func(*outgoing)) CallOption {
 }
 
 // Header adds a header to a message of any kind. Names are converted to lowercase. A message can have up to 16
-// headers, with a total size of 1 KiB.
+// headers, with a total size of 8 KiB.
 func Header(name, value string) CallOption {
 	return option(func(m *outgoing) { m.headers = append(m.headers, name, value) })
 }

@@ -185,7 +185,7 @@ func TestInvalidQueries(t *testing.T) {
 		"client.Owner":       c.RequestAll(ctx, "@web", "t", nil, client.Owner("k")),
 		"client.ReportNode":  c.RequestAll(ctx, "@web", "t", nil, client.ReportNode(new(string))),
 		"key is empty":       c.RequestAll(ctx, "@web", "t", nil, client.Key("")),
-		"leave no room":      c.RequestAll(ctx, "@web", "t", nil, client.Header("h", strings.Repeat("x", 1000))),
+		"leave no room":      c.RequestAll(ctx, "@web", "t", nil, client.Header("h", strings.Repeat("x", 8170))),
 		"client.Acked":       c.RequestAll(ctx, "@web", "t", nil, client.Acked()),
 	} {
 		_, errs := collect(t, query, "", nil)

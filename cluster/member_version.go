@@ -1,10 +1,13 @@
 package cluster
 
 import (
+	"bytes"
+	"encoding/binary"
 	"log/slog"
 
 	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/cluster/internal/wire"
+	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 )
 
@@ -48,6 +51,11 @@ func (n *Node) isTooOldLocked(key string) bool {
 	_, wasRefused := n.tooOld.Peek(key)
 	r := n.table.Get(key)
 	return wasRefused && key != n.key && (r == nil || !r.Gossiped)
+}
+
+func (a nodeAPI) IsOutdated(node string) bool {
+	r := a.n.current(node)
+	return r != nil && bytes.Contains(r.Raw, binary.BigEndian.AppendUint64([]byte{protocol.OutdatedEpochType}, r.Epoch))
 }
 
 // tooOldSeedError is the join error for a seed that is too old. It matches ErrRefused.

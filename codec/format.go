@@ -104,7 +104,8 @@ import (
 //	     4     H  1 to 16 entries, strictly ascending by name
 //	   4+H     …  the envelope
 //
-// Each entry has the following format. The names and values of all entries total at most 1,024 bytes.
+// Each entry has the following format. The names and values of all entries total at most 8,192 bytes. A node at
+// commit 7218594 accepts only 1,024.
 //
 //	  0     1  N, length of name, 1 to 63
 //	  1     2  V, length of value
@@ -180,6 +181,9 @@ import (
 // A writer sorts the keys and uses the shortest form of every integer and length, so equal values produce equal
 // bytes. A reader accepts any key order and any form of an integer or length, but rejects duplicate keys and data
 // after the array.
+//
+// An epoch from 2^32 to 2^63-1 is written as an int 64, which distinguishes the node from one at commit 7218594. That
+// commit writes a uint 64, and rejects any new element or flag.
 //
 // A node with more services than its metadata should hold keeps the additional services locally, and sets the
 // reserved tag "parley/services". The value is the revision of the additional services, as 16 lowercase

@@ -23,3 +23,12 @@ func (it *OutboxItem) job() *outboxItemJob { return friend.Own(&it.outboxItemFri
 type outboxJobFriend = friend.Field[outboxJobFlags]
 
 func (j *OutboxJob) flags() *outboxJobFlags { return friend.Own(&j.outboxJobFriend) }
+
+type headersState struct {
+	// Rejected is the error of the last Headers.Set that failed.
+	Rejected error
+}
+
+type headersFriend = friend.Field[headersState]
+
+func (h *Headers) state() *headersState { return friend.Own(&h.headersFriend) }

@@ -17,7 +17,7 @@ import (
 const (
 	MaxHeaders     = 16      // the maximum number of headers in a message
 	MaxHeaderName  = 63      // the maximum size of a name, in bytes
-	MaxHeaderBytes = 1 << 10 // the maximum total size of all names and values, in bytes
+	MaxHeaderBytes = 8 << 10 // the maximum total size of all names and values, in bytes
 
 	// HeadersOverhead is the maximum number of bytes that headers add to an envelope, in addition to
 	// EnvelopeOverhead.
@@ -30,17 +30,20 @@ const headersVersion = 4
 // values are comparable, and modifying one never affects its copies. The zero value is empty.
 //
 // *Headers implements OpenTelemetry's TextMapCarrier.
-type Headers struct{ entries string } // the wire encoding of the entries
+type Headers struct {
+	entries string // the wire encoding of the entries
+	headersFriend
+}
 
 // NewHeaders builds headers from alternating names and values.
 //
 // A name consists of ASCII letters, digits, '-', '_' and '.', and is stored in lowercase. A value is UTF-8 without
 // control characters. NewHeaders returns a [*NameError] for an invalid name or value, and a [*LimitError] if the
 // headers are too large. It also fails if a name is repeated or has no value, or if there are more than
-// [MaxHeaders].
+// [MaxHeaders]. Errors never contain a value, which may be a secret.
 func NewHeaders(pairs ...string) (Headers, error) {
 	if len(pairs)%2 != 0 {
-		return Headers{}, fmt.Errorf("header %q has no value", pairs[len(pairs)-1])
+		return Headers{}, fmt.Errorf("header %d has no value; pass names and values in pairs", len(pairs)/2+1)
 	}
 	if n := len(pairs) / 2; n > MaxHeaders {
 		return Headers{}, fmt.Errorf("%d headers, at most %d are allowed", n, MaxHeaders)
@@ -61,24 +64,33 @@ func NewHeaders(pairs ...string) (Headers, error) {
 	if size > MaxHeaderBytes {
 		return Headers{}, &LimitError{What: "headers", Size: size, Limit: MaxHeaderBytes}
 	}
-	b := make([]byte, 0, HeadersOverhead)
+	b := make([]byte, 0, 3*len(sorted)+size)
 	for _, h := range sorted {
 		b = binary.BigEndian.AppendUint16(append(b, byte(len(h.name))), uint16(len(h.value)))
 		b = append(append(b, h.name...), h.value...)
 	}
-	return Headers{string(b)}, nil
+	return Headers{entries: string(b)}, nil
 }
 
 type header struct{ name, value string }
 
 func (h header) compare(other header) int { return strings.Compare(h.name, other.name) }
 
+// validHeader checks everything but the size of the value.
 func validHeader(name, value string) error {
 	if !isHeaderName(name) {
+		// The rest may be a value, as in "authorization: Bearer …".
+		if end := strings.IndexAny(name, ":= "); end >= 0 {
+			name = name[:end+1] + "..."
+		}
 		return &NameError{What: "header name", Value: name, Reason: "is not valid", Allowed: "1 to 63 ASCII letters, digits, '-', '_' and '.'"}
 	}
-	return validText("header value", value, MaxHeaderBytes, func(c rune) bool { return !unicode.IsControl(c) },
-		"UTF-8 without control characters, 1024 bytes for all headers")
+	err := validText("the value of header", value, len(value), func(c rune) bool { return !unicode.IsControl(c) },
+		"UTF-8 without control characters")
+	if invalid, ok := errors.AsType[*NameError](err); ok {
+		invalid.Value = name
+	}
+	return err
 }
 
 func isHeaderName(name string) bool {
@@ -122,9 +134,10 @@ func (h Headers) Get(name string) string {
 	return ""
 }
 
-// Set sets the value of name, replacing any existing value. If the result would violate the rules of
-// [NewHeaders], h is left unchanged, because a TextMapCarrier cannot return an error and tracing should not
-// cause a message to fail.
+// Set sets the value of name, replacing any existing value.
+//
+// A TextMapCarrier cannot return an error. If the result would violate the rules of [NewHeaders], Set keeps the
+// existing headers, and every call that would carry h then fails with that error and sends nothing.
 func (h *Headers) Set(name, value string) {
 	pairs := []string{name, value}
 	for other, value := range h.All() {
@@ -132,9 +145,12 @@ func (h *Headers) Set(name, value string) {
 			pairs = append(pairs, other, value)
 		}
 	}
-	if changed, err := NewHeaders(pairs...); err == nil {
-		*h = changed
+	changed, err := NewHeaders(pairs...)
+	if err != nil {
+		h.state().Rejected = fmt.Errorf("cannot set a header: %w", err)
+		return
 	}
+	h.entries = changed.entries
 }
 
 // Keys returns the sorted names.
@@ -149,8 +165,8 @@ func (h Headers) Keys() []string {
 // Map returns a copy of the headers.
 func (h Headers) Map() map[string]string { return maps.Collect(h.All()) }
 
-// IsZero reports whether there are no headers.
-func (h Headers) IsZero() bool { return h.entries == "" }
+// IsZero reports whether there are no headers, and [Headers.Set] has rejected none.
+func (h Headers) IsZero() bool { return h.entries == "" && h.state().Rejected == nil }
 
 // String formats the headers for logging.
 func (h Headers) String() string { return fmt.Sprintf("%q", h.Map()) }
@@ -191,7 +207,7 @@ func CutHeaders(b []byte) (h Headers, rest []byte, err error) {
 }
 
 func (r *reader) headers() Headers {
-	h := Headers{string(r.bytes(r.uint(2)))}
+	h := Headers{entries: string(r.bytes(r.uint(2)))}
 	for s, last, n, size := h.entries, "", 1, 0; s != ""; n++ {
 		name, value, more, ok := cutEntry(s)
 		if size += len(name) + len(value); !ok {

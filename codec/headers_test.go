@@ -105,12 +105,40 @@ func TestHeadersAsCarrier(t *testing.T) {
 	before := h
 	h.Set("TRACEPARENT", "new")
 	h.Set("baggage", "user=ann")
-	h.Set("no name", "x")
-	h.Set("baggage", strings.Repeat("x", MaxHeaderBytes))
 	if want, _ := NewHeaders("traceparent", "new", "baggage", "user=ann"); h != want || before.Get("traceparent") != "old" {
 		t.Errorf("got %v and the earlier copy %v, want %v and an unchanged copy", h, before, want)
 	}
 	if keys := strings.Join(h.Keys(), " "); keys != "baggage traceparent" {
 		t.Errorf("got keys %q, want baggage and traceparent", keys)
+	}
+}
+
+func TestSetRemembersARejectedHeader(t *testing.T) {
+	for name, value := range map[string]string{"no name": "x", "baggage": strings.Repeat("x", MaxHeaderBytes), "text": "\n"} {
+		var h Headers
+		h.Set(name, value)
+		if h.IsZero() {
+			t.Errorf("%s: the headers are zero, so a call would not check them", name)
+		}
+		h.Set("later", "fits")
+		if h.state().Rejected == nil || len(h.Keys()) != 1 {
+			t.Errorf("%s: got the keys %v and the error %v, want one key and an error", name, h.Keys(), h.state().Rejected)
+		}
+	}
+}
+
+func TestHeaderErrorsOmitValues(t *testing.T) {
+	_, _, parseErr := CutHeaders([]byte("\x00\x0b\x01\x00\x07asecret\n"))
+	errs := []error{parseErr}
+	for _, bad := range [][]string{
+		{"secret"}, {"a", "secret\n"}, {"a", "secret\xff"}, {"a", strings.Repeat("secret", MaxHeaderBytes)}, {"a: secret", ""},
+	} {
+		_, err := NewHeaders(bad...)
+		errs = append(errs, err)
+	}
+	for i, err := range errs {
+		if err == nil || strings.Contains(err.Error(), "secret") {
+			t.Errorf("case %d: got %v, want an error without the value", i, err)
+		}
 	}
 }

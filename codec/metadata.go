@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"net/netip"
 	"strconv"
+
+	"github.com/parley-mesh/parley/internal/protocol"
 )
 
 // Metadata is the information that a node gossips about itself.
@@ -107,7 +109,21 @@ func (m *Metadata) Append(dst []byte) ([]byte, error) {
 	if len(b) > MaxMetadata {
 		return dst, &LimitError{What: "metadata", Size: len(b), Limit: MaxMetadata}
 	}
+	markEpochSigned(b)
 	return append(dst, b...), nil
+}
+
+// markEpochSigned changes the epoch in encoded metadata from a uint 64 to an int 64; see [Version].
+func markEpochSigned(b []byte) {
+	r := reader{b: b}
+	r.msgpack("array", mpArray)
+	r.msgpack("version", mpUint)
+	r.msgpack("flags", mpUint)
+	r.msgpackString("name")
+	r.msgpack("instance", mpUint)
+	if epoch := r.b; epoch[0] == protocol.OutdatedEpochType && epoch[1] < 0x80 {
+		epoch[0] = protocol.EpochType
+	}
 }
 
 // ParseMetadata decodes and validates untrusted input. The result does not alias b.

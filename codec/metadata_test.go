@@ -44,7 +44,7 @@ func TestMetadataIsMsgpack(t *testing.T) {
 	if err := (Msgpack{}).Unmarshal(readGolden(t, "testdata/metadata-node1.hex"), &got); err != nil {
 		t.Fatal(err)
 	}
-	want := []any{int64(1), int64(0), "node1", uint64(0xa0b0c0d0e0f01020), uint64(1_760_000_000_000_000_000),
+	want := []any{int64(1), int64(0), "node1", uint64(0xa0b0c0d0e0f01020), int64(1_760_000_000_000_000_000),
 		map[string]any{}, map[string]any{"unicast-rep": uint64(41234), "unicast-pull": uint64(41235)}}
 	if !reflect.DeepEqual(got, want) {
 		t.Errorf("\n got %#v\nwant %#v", got, want)

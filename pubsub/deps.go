@@ -18,6 +18,7 @@ type deps struct {
 	tracker   wiring.LeafTracker
 	fetcher   wiring.ServiceFetcher
 	lineages  underlay.Lineages
+	versions  wiring.VersionChecker
 	directory wiring.TopicDirectory
 	gossipers func() []cluster.Member // lists the non-leaf members; without a topic directory, it lists all members
 }
@@ -30,6 +31,7 @@ func resolveDeps(dir Directory) deps {
 		tracker:   wiring.LeafTrackerOf(dir),
 		fetcher:   wiring.ServiceFetcherOf(dir),
 		lineages:  underlay.LineagesOf(wiring.RouterOf(dir)),
+		versions:  wiring.VersionCheckerOf(dir),
 		directory: noDirectory{},
 		gossipers: dir.Members,
 	}

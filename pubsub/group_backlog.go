@@ -67,15 +67,15 @@ type backlogKey struct {
 
 func isLarge(h *codec.TopicHead, size int) bool { return codec.TopicCallSize+h.Size()+size > largeJob }
 
-// eligibleMembers returns the members that can receive a body of size bytes, and the class of the corresponding
-// backlog.
-func (g *groupRoute) eligibleMembers(size int, excluded []string) (class uint64, members []*peer) {
-	if size <= g.minBodyLimit && excluded == nil {
+// eligibleMembers returns the members that can receive the headers h and a body of size bytes, and the class of the
+// corresponding backlog.
+func (g *groupRoute) eligibleMembers(h codec.Headers, size int, excluded []string) (class uint64, members []*peer) {
+	if size <= g.minBodyLimit && excluded == nil && g.checkHeaders(h) == nil {
 		return g.class, g.members
 	}
 	class = g.class
 	for _, p := range g.members {
-		if size <= p.maxBody() && !slices.Contains(excluded, p.name) {
+		if size <= p.maxBody() && p.checkHeaders(h) == nil && !slices.Contains(excluded, p.name) {
 			members = append(members, p)
 		} else {
 			class += digestOf(p, "")
@@ -84,11 +84,24 @@ func (g *groupRoute) eligibleMembers(size int, excluded []string) (class uint64,
 	return class, members
 }
 
+// checkHeaders returns an error if any member would not accept h.
+func (g *groupRoute) checkHeaders(h codec.Headers) error {
+	for _, p := range g.members {
+		if err := p.checkHeaders(h); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
 func (g *groupRoute) backlogFor(j *groupJob) (key backlogKey, members []*peer, err error) {
 	key = backlogKey{large: j.large, awaited: j.done != nil}
-	key.class, members = g.eligibleMembers(j.size, j.excluded)
+	key.class, members = g.eligibleMembers(j.headers, j.size, j.excluded)
 	if members != nil {
 		return key, members, nil
+	}
+	if err := g.checkHeaders(j.headers); err != nil {
+		return key, nil, err
 	}
 	limit := 0
 	for _, p := range g.members {
@@ -334,6 +347,6 @@ func (q *groupQueue) backlogOf(g *groupRoute, h *codec.TopicHead, size int) *gro
 	if q == nil {
 		return nil
 	}
-	class, _ := g.eligibleMembers(size, nil)
+	class, _ := g.eligibleMembers(h.Headers, size, nil)
 	return q.backlogs[backlogKey{class: class, large: isLarge(h, size)}]
 }

@@ -308,7 +308,7 @@ func (x *publisher) installLocked(p *peer, in codec.TopicInterest) error {
 		return err
 	}
 	if p.maxCall == 0 && !p.noTopics { // set only once, because queued batches depend on it
-		p.maxCall = min(in.MaxCall, x.maxCall)
+		p.maxCall, p.versions = min(in.MaxCall, x.maxCall), x.deps.versions
 	}
 
 	for _, i := range in.Newcomers.Named {

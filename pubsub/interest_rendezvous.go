@@ -11,7 +11,6 @@ import (
 
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/unicast"
 )
@@ -297,7 +296,7 @@ func (x *interest) serveIntroduce(ctx context.Context, from instance, isDeclared
 		answer.Publishers.Named = append(answer.Publishers.Named, codec.TopicInstance(p))
 	}
 	answer.Publishers.Unsteady = answer.Publishers.Unsteady || len(declared.Missing) > 0
-	return answer.Append(nil, friend.Of(x.mail).MaxReserved()), nil
+	return answer.Append(nil, maxCallOf(x.mail)), nil
 }
 
 // listContactsLocked lists the contacts that may be alive. The newest come first so that they survive truncation of the

@@ -87,7 +87,7 @@ type peer struct {
 
 func (x *publisher) init(t *Topics) {
 	x.Topics = t
-	x.maxCall = friend.Of(t.mail).MaxReserved()
+	x.maxCall = maxCallOf(t.mail)
 	x.peers = make(map[instance]*peer)
 	x.peerIDs = make(instancesByName)
 	x.down = make(map[*peer]struct{})

@@ -12,6 +12,7 @@ import (
 	"github.com/parley-mesh/parley/internal/monitor/backlog"
 	"github.com/parley-mesh/parley/internal/monitor/replication"
 	"github.com/parley-mesh/parley/internal/protocol"
+	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -93,7 +94,7 @@ func (r *Reporter) answer(ctx context.Context, from string, body []byte) ([]byte
 	if len(body) > maxQuery || json.Unmarshal(body, &q) != nil {
 		return nil, errors.New("the status query is malformed")
 	}
-	limit := min(maxReport, friend.Of(r.parts.Mail).MaxReserved())
+	limit := min(maxReport, friend.Of(r.parts.Mail).MaxReserved()-wiring.LargeHeaderSpace)
 	if q.Backlog {
 		report := new(Report)
 		friend.Of(report).backlog = r.reportBacklog(q.Group)

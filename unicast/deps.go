@@ -16,6 +16,7 @@ type deps struct {
 	generation *atomic.Uint64  // if nil, lookups are not cached
 	lineages   underlay.Lineages
 	fetcher    wiring.ServiceFetcher
+	versions   wiring.VersionChecker
 	instances  wiring.InstanceWatcher // if nil, only the current instance of each node is known
 
 	groups      wiring.GroupDirectory // if nil, groups are not supported
@@ -29,6 +30,7 @@ func resolveDeps(dir Directory) deps {
 		router:     wiring.RouterOf(dir),
 		generation: wiring.GenerationOf(dir),
 		fetcher:    wiring.ServiceFetcherOf(dir),
+		versions:   wiring.VersionCheckerOf(dir),
 	}
 	d.lineages = underlay.LineagesOf(d.router)
 	d.instances, _ = friend.As[wiring.InstanceWatcher](dir)

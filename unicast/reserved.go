@@ -65,7 +65,7 @@ func (m *Messenger) Reserve(topic string, fn func(ctx context.Context, from stri
 }
 
 // SendReserved is like [Messenger.Send], but sends to a reserved topic. It does not wait for a node that is
-// gone, and the body may exceed Config.MaxMessage by about 2 KiB.
+// gone, and the body may exceed Config.MaxMessage by about 9 KiB.
 //
 // Deprecated:
 // Internal to Parley. Use [Messenger.Send].
@@ -100,5 +100,5 @@ func (a messengerAPI) ReserveBorrowing(topic string, fn reservedFunc) error {
 }
 
 // MaxReserved returns the maximum body size for a reserved topic, in bytes. It is Config.MaxMessage plus about
-// 2 KiB, up to 16 MiB.
+// 9 KiB, up to 16 MiB.
 func (a messengerAPI) MaxReserved() int { return a.m.cfg.maxReserved() }

@@ -1,12 +1,14 @@
 package unicast
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/unicast/internal/once"
 	"github.com/parley-mesh/parley/unicast/internal/peer"
 )
@@ -168,10 +170,21 @@ func ReportVia(to *string) CallOption {
 // The handler reads them from [Message].Headers or [Stream.Headers]. The handler's context does not carry
 // them, so they propagate to further calls only if the handler forwards them.
 //
-// A receiver that runs a version without header support gets the message without them, which is counted in
-// [Stats].
+// A call fails with the Outcome NotDelivered if [codec.Headers.Set] has rejected a header, or with
+// [ErrNotUnderstood] if the receiver's version accepts only smaller headers.
 func WithHeaders(ctx context.Context, h codec.Headers) context.Context {
 	return codec.WithHeaders(ctx, h)
+}
+
+// checkHeaders returns an error if env cannot be sent with its headers.
+func (m *Messenger) checkHeaders(env *codec.Envelope) error {
+	if env.Headers.IsZero() {
+		return nil
+	}
+	if err := cmp.Or(wiring.CheckHeaders(env.Headers), wiring.CheckHeadersFor(m.deps.versions, env.To, env.Headers)); err != nil {
+		return &refusal{err.Error(), ErrNotUnderstood}
+	}
+	return nil
 }
 
 func headerBytes(h codec.Headers) int { return h.Size() - codec.Headers{}.Size() }

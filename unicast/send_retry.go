@@ -52,12 +52,16 @@ type retry struct {
 // stays the same so that the receiver can detect the duplicate. Otherwise, each attempt gets a new sequence number,
 // because the old one may have dropped out of the receiver's window.
 //
-// If address returns an error, env must not be sent: it has expired, or an earlier instance may have handled it.
+// If address returns an error, env must not be sent: it has expired, its headers do not fit, or an earlier instance may
+// have handled it.
 func (m *Messenger) address(c *callState, env *codec.Envelope, l *peer.Link, now time.Time) error {
 	r, o, instance := &c.retry, &c.options, l.Endpoint.Instance
 	env.ToInstance, env.Timeout = instance, c.timeout(now)
 	if o.expired(now, env) {
 		return ErrExpired
+	}
+	if err := m.checkHeaders(env); err != nil {
+		return err
 	}
 	if !r.addressed || r.instance != instance {
 		// This is the first attempt, the first attempt to a new instance, or an Idempotent message that is resent as

@@ -147,7 +147,7 @@ func TestQueryTargets(t *testing.T) {
 		{nil, 1, "needs a target"},
 		{[]string{"nginx"}, 1, "needs a target"},
 		{[]string{"@role=web", "@zone=a"}, 1, "looks like a second target"},
-		{[]string{"--to", "web1", "--header", "h=" + strings.Repeat("x", 1000)}, 1, "leave no room"},
+		{[]string{"--to", "web1", "--header", "h=" + strings.Repeat("x", 8170)}, 1, "leave no room"},
 		{[]string{"--to", ""}, 1, "it is empty"},
 		{[]string{"--to", "web1", "--to", ""}, 1, "it is empty"},
 		{[]string{"--to", "web1", "web2"}, 1, "is a node; separate"},

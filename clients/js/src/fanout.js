@@ -28,7 +28,7 @@ import { Deferred, Queue } from "./waiting.js";
 const QUERY_HEADER = "parley-query"; // lets a handler outlive the request's timeout
 const QUERY_TOPIC = "$query"; // returns the state of that handler
 const MAX_HEADERS = 16;
-const MAX_HEADER_BYTES = 1024;
+const MAX_HEADER_BYTES = 8192;
 const POLL_INTERVAL = 250;
 const MIN_POLL_TIMEOUT = 5000;
 

@@ -194,7 +194,7 @@ describe("requestAll", { timeout }, () => {
   });
 
   it("rejects headers that leave no room for the query's ID", () => {
-    assert.throws(() => query({ headers: { h: "x".repeat(1010) } }), { code: "usage" });
+    assert.throws(() => query({ headers: { h: "x".repeat(8180) } }), { code: "usage" });
   });
 
   it("reports every node after its signal aborts", async (t) => {

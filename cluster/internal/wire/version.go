@@ -3,7 +3,8 @@ package wire
 import "github.com/parley-mesh/parley/internal/protocol"
 
 // A node's version shows in two places: members gossip their maximum delegate version, and both ends of a control
-// connection announce their [Level]. A signed record does not show it.
+// connection announce their [Level]. A signed record distinguishes only commit 7218594 from later ones; see
+// [protocol.EpochType].
 
 // IsTooOld reports whether a member with the given maximum delegate version is older than commit 7218594.
 func IsTooOld(delegateMax byte) bool { return delegateMax < protocol.GossipVersion }

@@ -109,6 +109,8 @@ func (c failedCall) explainOther() *api.Fault {
 		return c.because(api.CodeCanceled, "interrupted", api.Advise("retry if it is still needed"))
 	case errors.Is(err, cluster.ErrClosed), errors.Is(err, unicast.ErrClosed), errors.Is(err, broadcast.ErrClosed), errors.Is(err, gate.ErrStopped):
 		return c.because(api.CodeUnreachable, "this agent is shutting down", api.Advise("restart it with %s", api.Command("agent")))
+	case errors.Is(err, unicast.ErrNotUnderstood):
+		return c.because(api.CodeRefused, reason(err), api.Advise("see the version and limits of that node with %s", api.Command("info NODE")))
 	case errors.As(err, new(*unicast.Error)):
 		return c.because(api.CodeNoReply, reason(err), adviseUnreachable())
 	}

@@ -34,7 +34,7 @@ func (o *messageOptions) fileFlag(f *command.Flags) {
 }
 
 func (o *messageOptions) headerFlag(f *command.Flags) {
-	f.List(&o.headers, "header", "add the header `NAME=VALUE`, such as a traceparent; up to 16 headers and 1 KiB in total").Alias("H").KeepSpace()
+	f.List(&o.headers, "header", "add the header `NAME=VALUE`, such as a traceparent; up to 16 headers and 8 KiB in total").Alias("H").KeepSpace()
 }
 
 func (o *messageOptions) ttlFlag(f *command.Flags) {

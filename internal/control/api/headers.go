@@ -10,10 +10,10 @@ import (
 // ParseHeaders reads headers in the form NAME=VALUE or "NAME: VALUE".
 func ParseHeaders(lines []string) (codec.Headers, error) {
 	var pairs []string
-	for _, line := range lines {
+	for n, line := range lines {
 		i := strings.IndexAny(line, "=:")
 		if i < 0 {
-			return codec.Headers{}, fmt.Errorf("header %.40q has no value; use NAME=VALUE", line)
+			return codec.Headers{}, fmt.Errorf("header %d has no name or no value; use NAME=VALUE", n+1) // line may be a secret
 		}
 		value := line[i+1:]
 		if line[i] == ':' {

@@ -101,8 +101,8 @@ func TestTraceContext(t *testing.T) {
 	if got := testwait.Receive(t, "the handler runs", continued); got != traceparent {
 		t.Errorf("the handler received the trace context %q", got)
 	}
-	_, err = c.Put(ctx, "@pricing", "price", nil, client.Header("baggage", strings.Repeat("x", 1<<10)))
+	_, err = c.Put(ctx, "@pricing", "price", nil, client.Header("baggage", strings.Repeat("x", 8<<10)))
 	if !errors.Is(err, client.ErrNotDelivered) {
-		t.Errorf("Put with headers over 1 KiB returned %v, want ErrNotDelivered", err)
+		t.Errorf("Put with headers over 8 KiB returned %v, want ErrNotDelivered", err)
 	}
 }

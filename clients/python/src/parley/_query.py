@@ -25,7 +25,7 @@ _MAX_PARALLEL = 1024
 _QUERY_HEADER = "parley-query"  # lets a handler outlive the request's timeout
 _QUERY_TOPIC = "$query"  # returns the state of that handler
 _MAX_HEADERS = 16
-_MAX_HEADER_BYTES = 1024
+_MAX_HEADER_BYTES = 8192
 _POLL_INTERVAL = 0.25
 _MIN_POLL_TIMEOUT = 5.0
 

@@ -35,17 +35,20 @@ func (b *base) deliverWhenJoined(ctx context.Context, d api.Delivery) (api.Resul
 	return r, err
 }
 
-func (c *apiCall) message(kind string) api.Delivery {
-	d := c.delivery(kind, c.body)
+func (c *apiCall) message(kind string) (d api.Delivery, err error) {
+	d = c.delivery(kind, c.body)
 	if !d.IsGossip() {
-		d.Headers = withTraceContext(d.Headers, c.r)
+		d.Headers, err = withTraceContext(d.Headers, c.r)
 	}
 	d.Put.UniqueID = c.gateway != nil || c.r.Header.Get(api.HeaderShortID) == ""
-	return d
+	return d, err
 }
 
 func (c *apiCall) deliverBody(ctx context.Context) (any, error) {
-	d := c.message(c.route.kind)
+	d, err := c.message(c.route.kind)
+	if err != nil {
+		return nil, err
+	}
 	start := time.Now()
 	r, err := c.deliverFor(ctx, c.rights, d)
 	c.reportMember(r.Member)
@@ -88,7 +91,10 @@ func (c *apiCall) dryRun(ctx context.Context) (any, error) { return c.traceSend(
 
 // traceSend responds with the steps of a send. If the send fails, the fault is included in a successful response.
 func (c *apiCall) traceSend(ctx context.Context, dryRun bool) (any, error) {
-	d := c.message(api.KindSend)
+	d, err := c.message(api.KindSend)
+	if err != nil {
+		return nil, err
+	}
 	d.Trace, d.DryRun = true, dryRun
 	r, err := c.deliverFor(ctx, c.rights, d)
 	c.reportMember(r.Member)

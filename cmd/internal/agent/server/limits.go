@@ -71,7 +71,7 @@ func clientsWithin(files int) int { return max(files/4-callConns, defaultLimits(
 
 const (
 	maxLocalHeader     = 64 << 10       // bytes of a header at the control socket
-	maxHeader          = 16 << 10       // bytes of a header at the gateway
+	maxHeader          = 32 << 10       // bytes of a header at the gateway; fits percent-encoded message headers
 	maxTimeout         = 24 * time.Hour // the longest timeout that a call may ask for
 	defaultCallTimeout = 5 * time.Second
 	maxResultWrites    = 16      // concurrent writes of large job results beyond limits.unread

@@ -85,7 +85,10 @@ func (c *apiCall) requestAll(ctx context.Context) (any, error) {
 }
 
 func (c *apiCall) query() (api.Query, error) {
-	d := c.message(api.KindRequest)
+	d, err := c.message(api.KindRequest)
+	if err != nil {
+		return api.Query{}, err
+	}
 	q := api.Query{SendOptions: d.SendOptions, Headers: d.Headers, Body: d.Body, Timeout: c.timeout}
 	q.Node = c.group
 	parallel, failFast := api.OptionParallel.Name, api.OptionFailFast.Name

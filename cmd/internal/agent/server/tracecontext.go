@@ -1,12 +1,14 @@
 package server
 
 import (
+	"errors"
 	"net/http"
 	"regexp"
+	"slices"
 	"strings"
 
 	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/wiring"
 )
 
 // traceParent matches the format in W3C Trace Context, section 3.2. Later versions may add fields.
@@ -25,23 +27,23 @@ func isTraceParent(value string) bool {
 	return version != "ff" && (version != "00" || more == "") && strings.Trim(trace, "0") != "" && strings.Trim(parent, "0") != ""
 }
 
-// withTraceContext adds the W3C trace context of r to h. An invalid context never fails the call, because a proxy may
-// have set it without the client's knowledge. If traceparent is malformed, repeated or already in h, both it and
-// tracestate are omitted. A tracestate that is too large is also omitted.
-func withTraceContext(h codec.Headers, r *http.Request) codec.Headers {
+// withTraceContext adds the W3C trace context of r to h, and fails if it does not fit. An invalid context never fails
+// the call, because a proxy may have set it without the client's knowledge. If traceparent is malformed, repeated or
+// already in h, both it and tracestate are omitted.
+func withTraceContext(h codec.Headers, r *http.Request) (codec.Headers, error) {
 	if parents := r.Header.Values("traceparent"); len(parents) != 1 || !isTraceParent(parents[0]) {
-		return h
+		return h, nil
 	}
 	for _, name := range []string{"traceparent", "tracestate"} {
 		value := listSeparator.ReplaceAllString(strings.Join(r.Header.Values(name), ","), ",")
-		if value == "" {
+		_, err := codec.NewHeaders(name, value)
+		if value == "" || slices.Contains(h.Keys(), name) || errors.As(err, new(*codec.NameError)) {
 			break
 		}
-		more, err := api.ParseHeaders(append(api.HeaderLines(h), name+"="+value))
-		if err != nil {
-			break
+		h.Set(name, value)
+		if err := wiring.CheckHeaders(h); err != nil {
+			return h, usage("the HTTP header %s does not fit in the message: %v", name, errors.Unwrap(err))
 		}
-		h = more
 	}
-	return h
+	return h, nil
 }

@@ -28,7 +28,7 @@ func TestTraceContext(t *testing.T) {
 		{nil, false},
 	} {
 		r := &http.Request{Header: http.Header{"Traceparent": row.parents, "Tracestate": {"a=1", "b=2"}}}
-		got, want := strings.Join(api.HeaderLines(withTraceContext(codec.Headers{}, r)), " "), ""
+		got, want := tracedHeaders(t, codec.Headers{}, r), ""
 		if row.kept {
 			want = "traceparent=" + row.parents[0] + " tracestate=a=1,b=2"
 		}
@@ -40,7 +40,7 @@ func TestTraceContext(t *testing.T) {
 
 func TestTraceStateWithWhiteSpace(t *testing.T) {
 	r := &http.Request{Header: http.Header{"Traceparent": {parent}, "Tracestate": {"a=1,\tb=2 \t, c=x y"}}}
-	got := strings.Join(api.HeaderLines(withTraceContext(codec.Headers{}, r)), " ")
+	got := tracedHeaders(t, codec.Headers{}, r)
 	if want := "traceparent=" + parent + " tracestate=a=1,b=2,c=x y"; got != want {
 		t.Errorf("got %q, want %q", got, want)
 	}
@@ -55,12 +55,29 @@ func TestMessageHeaders(t *testing.T) {
 	} {
 		query, _ := url.ParseQuery(row.query)
 		a, err := parseArgs(query)
-		h := withTraceContext(a.headers, &http.Request{Header: http.Header{"Traceparent": {row.parent}}})
-		if got := strings.Join(api.HeaderLines(h), " "); err != nil || got != row.want {
+		r := &http.Request{Header: http.Header{"Traceparent": {row.parent}}}
+		if got := tracedHeaders(t, a.headers, r); err != nil || got != row.want {
 			t.Errorf("%s: got %q, %v; want %q", row.query, got, err, row.want)
 		}
 	}
 	if _, err := parseArgs(url.Values{api.ParamHeader: {"name"}}); err == nil {
 		t.Error("a header without a value was accepted")
 	}
+}
+
+func TestTraceContextThatDoesNotFitIsRefused(t *testing.T) {
+	token, _ := codec.NewHeaders("token", strings.Repeat("t", codec.MaxHeaderBytes-100))
+	r := &http.Request{Header: http.Header{"Traceparent": {parent}, "Tracestate": {"a=" + strings.Repeat("x", 100)}}}
+	if _, err := withTraceContext(token, r); err == nil || !strings.Contains(err.Error(), "tracestate does not fit") {
+		t.Errorf("got %v, want an error about tracestate", err)
+	}
+}
+
+func tracedHeaders(t *testing.T, h codec.Headers, r *http.Request) string {
+	t.Helper()
+	h, err := withTraceContext(h, r)
+	if err != nil {
+		t.Error(err)
+	}
+	return strings.Join(api.HeaderLines(h), " ")
 }

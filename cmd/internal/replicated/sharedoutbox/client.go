@@ -45,7 +45,11 @@ func (c *Client) Close() { c.finder.close() }
 // Put stores at most one job, however often it has to repeat the request.
 func (c *Client) Put(ctx context.Context, m Message, body []byte, extra wiring.PutOptions) (string, error) {
 	// Validate here, because JSON would silently replace invalid UTF-8.
-	if err := cmp.Or(codec.ValidGroup(m.To), codec.ValidTopic(m.Topic), codec.ValidKey(m.Key)); err != nil {
+	err := cmp.Or(codec.ValidGroup(m.To), codec.ValidTopic(m.Topic), codec.ValidKey(m.Key))
+	for _, server := range c.servers { // any of them may become the leader, and must then read the job
+		err = cmp.Or(err, wiring.CheckHeadersFor(wiring.VersionCheckerOf(c.transport), server, codec.HeadersFrom(ctx)))
+	}
+	if err != nil {
 		return "", api.NewFault(api.CodeUsage, api.NotDelivered, fmt.Sprintf("the job was not stored (%s): %v", api.NotDelivered, err), err)
 	}
 	put := c.session.begin()

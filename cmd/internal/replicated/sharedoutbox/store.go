@@ -96,3 +96,5 @@ type messenger struct{ *unicast.Messenger }
 func (m messenger) RoundTrip(node string) time.Duration {
 	return friend.Of(m.Messenger).RoundTrip(node)
 }
+
+func (m messenger) IsOutdated(node string) bool { return friend.Of(m.Messenger).IsOutdated(node) }
