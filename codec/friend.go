@@ -25,7 +25,7 @@ type outboxJobFriend = friend.Field[outboxJobFlags]
 func (j *OutboxJob) flags() *outboxJobFlags { return friend.Own(&j.outboxJobFriend) }
 
 type headersState struct {
-	// Rejected is the error of the last Headers.Set that failed.
+	// Rejected is the error of the last Headers.Set that failed. Such headers must not be sent.
 	Rejected error
 }
 

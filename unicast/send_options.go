@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/unicast/internal/once"
 	"github.com/parley-mesh/parley/unicast/internal/peer"
@@ -181,7 +182,7 @@ func (m *Messenger) checkHeaders(env *codec.Envelope) error {
 	if env.Headers.IsZero() {
 		return nil
 	}
-	if err := cmp.Or(wiring.CheckHeaders(env.Headers), wiring.CheckHeadersFor(m.deps.versions, env.To, env.Headers)); err != nil {
+	if err := cmp.Or(friend.Copy(env.Headers).Rejected, wiring.CheckHeadersFor(m.deps.versions, env.To, env.Headers)); err != nil {
 		return &refusal{err.Error(), ErrNotUnderstood}
 	}
 	return nil

@@ -52,6 +52,10 @@ func OverdueListerOf(directory any) OverdueLister {
 	return resolve[OverdueLister](directory, standalone{})
 }
 
+func VersionCheckerOf(directory any) VersionChecker {
+	return resolve[VersionChecker](directory, standalone{})
+}
+
 func ResultRecorderOf(mailbox any) ResultRecorder {
 	return resolve[ResultRecorder](mailbox, standalone{})
 }
@@ -87,6 +91,7 @@ func (standalone) Network() underlay.Network                           { return 
 func (standalone) Binding() underlay.Binding                           { return underlay.Binding{} }
 func (standalone) Ticker() await.AlignedTicker                         { return await.NewAlignedTicker() }
 func (standalone) IsLeaf(string) bool                                  { return false }
+func (standalone) IsOutdated(string) bool                              { return false }
 func (standalone) FetchServices(context.Context, string, string) error { return nil }
 func (standalone) Overdue(string) map[string]error                     { return nil }
 func (standalone) NoteForbidden(_, _, _ string)                        {}

@@ -2,17 +2,15 @@ package wiring
 
 import (
 	"fmt"
-
-	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/internal/friend"
+	"iter"
 )
 
 // oldHeaderBytes is the value of codec.MaxHeaderBytes at commit 7218594.
 const oldHeaderBytes = 1 << 10
 
-// LargeHeaderSpace is the part of SizeLimited.MaxReserved that only a message with large headers may use. A node at
-// commit 7218594 with the same settings does not accept it, so batches and replies must leave it empty.
-const LargeHeaderSpace = codec.MaxHeaderBytes - oldHeaderBytes
+// LargeHeaderSpace is how much codec.MaxHeaderBytes, and thus SizeLimited.MaxReserved, exceeds its value at commit
+// 7218594. Batches and replies must leave that space empty, so that they fit such a node with the same settings.
+const LargeHeaderSpace = 7 << 10
 
 // A VersionChecker knows the versions of other nodes from gossip.
 type VersionChecker interface {
@@ -20,17 +18,14 @@ type VersionChecker interface {
 	IsOutdated(node string) bool
 }
 
-func VersionCheckerOf(directory any) VersionChecker {
-	return resolve[VersionChecker](directory, standalone{})
+// headers is codec.Headers.
+type headers interface {
+	Size() int
+	All() iter.Seq2[string, string]
 }
 
-func (standalone) IsOutdated(string) bool { return false }
-
-// CheckHeaders returns the reason why Headers.Set has rejected a header of h, or nil. Such headers must not be sent.
-func CheckHeaders(h codec.Headers) error { return friend.Copy(h).Rejected }
-
 // CheckHeadersFor returns an error if node is too old to accept h.
-func CheckHeadersFor(versions VersionChecker, node string, h codec.Headers) error {
+func CheckHeadersFor[H headers](versions VersionChecker, node string, h H) error {
 	if h.Size() <= oldHeaderBytes {
 		return nil
 	}

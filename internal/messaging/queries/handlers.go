@@ -8,8 +8,8 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/protocol"
-	"github.com/parley-mesh/parley/internal/wiring"
 )
 
 const (
@@ -21,7 +21,7 @@ var errNoRecord = errors.New("it has no record of the handler, perhaps because i
 
 // CheckHeaders returns an error if h has no room for the ID of a query, without which a timeout would stop the handlers.
 func CheckHeaders(h codec.Headers) error {
-	if err := wiring.CheckHeaders(h); err != nil {
+	if err := friend.Copy(h).Rejected; err != nil {
 		return err
 	}
 	if id, marked := NewID(h); marked.Get(protocol.HeaderQuery) != id {

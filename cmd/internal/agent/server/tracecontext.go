@@ -8,7 +8,7 @@ import (
 	"strings"
 
 	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/internal/wiring"
+	"github.com/parley-mesh/parley/internal/friend"
 )
 
 // traceParent matches the format in W3C Trace Context, section 3.2. Later versions may add fields.
@@ -41,7 +41,7 @@ func withTraceContext(h codec.Headers, r *http.Request) (codec.Headers, error) {
 			break
 		}
 		h.Set(name, value)
-		if err := wiring.CheckHeaders(h); err != nil {
+		if err := friend.Copy(h).Rejected; err != nil {
 			return h, usage("the HTTP header %s does not fit in the message: %v", name, errors.Unwrap(err))
 		}
 	}
