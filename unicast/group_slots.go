@@ -18,7 +18,8 @@ import (
 // always considered free. Streams do not use slots.
 //
 // Under overload, a Send or Request is shed once it can no longer finish before its deadline. It fails with [ErrBusy]
-// and the Outcome NotDelivered, and the slots go to calls that can still succeed.
+// and the Outcome NotDelivered, and the slots go to calls that can still succeed. Senders also shed calls
+// to a handler without a Limit; see Config.InFlight.
 //
 // Limit can wrap a whole [Mux] or individual routes. If limits are nested, load balancing uses the outermost.
 func Limit(n int, h Handler) Handler { return &limited{NewSlots(max(n, 1)), h} }

@@ -47,13 +47,15 @@ func (o *loopback) exchange(c *callState, m *Messenger, env codec.Envelope) ([]b
 		slot.Release()
 		return nil, failure
 	}
-	env.Timeout = c.timeout(time.Now())
+	slot.Sent = time.Now()
+	env.Timeout = c.timeout(slot.Sent)
 	env.Body = copied(env.Body)
 	replies := make(chan codec.Reply, 1)
 	e := m.newExecution(&env, time.Now())
 	started := m.tasks.Start(func() {
 		reply := codec.Reply{Status: codec.StatusHandlerPanic, Text: goexitText}
 		defer func() {
+			slot.IsAnswered = (reply.Status == codec.StatusOK || reply.Status == codec.StatusHandlerError) && time.Since(slot.Sent) < env.Timeout
 			slot.Release()
 			replies <- reply
 		}()

@@ -13,6 +13,9 @@ import (
 // had a short timeout.
 const minShedCalls = 3
 
+// widenBottleneck lists every place in which calls can queue, because a sender sees only their delay.
+const widenBottleneck = "add capacity where they queue: the handler's `--parallel` or `Limit`, a pool or lock inside it, or the network link."
+
 // overloadedReceiver sums the episodes that all nodes report for one node or group. Its times use this node's clock.
 type overloadedReceiver struct {
 	overload.Episode
@@ -56,10 +59,10 @@ func overloads(e *evidence) (found []Finding) {
 		}
 		if codec.IsGroup(to) {
 			f.Nodes, f.Command = r.reporters, command("parley groups %s", to)
-			f.Do = "Add members, raise their handlers' `--parallel` or `Limit`, or send fewer calls. To see the members' load:"
+			f.Do = "Add members, send fewer or smaller calls, or " + widenBottleneck + " To see the members' load:"
 		} else {
 			f.Nodes, f.Peers, f.Command = []string{to}, r.reporters, command("parley info %s", to)
-			f.Do = "Raise the handler's `--parallel` or `Limit`, spread the calls over a group, or send fewer calls. To see the handlers' load:"
+			f.Do = "Spread the calls over a group, send fewer or smaller calls, or " + widenBottleneck + " To see the handlers' load:"
 		}
 		found = append(found, f)
 	}

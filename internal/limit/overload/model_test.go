@@ -122,7 +122,7 @@ func (m *model) fireTimers() {
 	}
 }
 
-func (m *model) finish(c *call) (timedOut bool) {
+func (m *model) finish(c *call) {
 	took, timedOut := time.Since(c.started), time.Since(c.arrived) >= c.timeout
 	switch {
 	case !timedOut:
@@ -133,5 +133,4 @@ func (m *model) finish(c *call) (timedOut bool) {
 		s.deviation, s.measured = max(s.deviation, (took*5/4-s.mean)/8), time.Now()
 		m.lose(c.timeout)
 	}
-	return timedOut
 }

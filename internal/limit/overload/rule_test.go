@@ -118,8 +118,8 @@ func TestCallWithoutADeadlineIsNeverShed(t *testing.T) {
 	r := new(Rule)
 	w, later := r.Enqueue("", time.Now(), Deadline{}, nil), time.Now().Add(time.Hour)
 	w.ShedElsewhere(later)
-	share, timedOut := w.Finish(later)
-	if !w.Start(later) || w.IsWaiting() || share != 0 || timedOut || w.Leave(context.DeadlineExceeded) != context.DeadlineExceeded {
+	w.Finish(later)
+	if !w.Start(later) || w.IsWaiting() || w.Leave(context.DeadlineExceeded) != context.DeadlineExceeded {
 		t.Errorf("got the wait %+v, want one that starts at any time and records nothing", w)
 	}
 }

@@ -60,11 +60,6 @@ func (r *Rule) Enqueue(topic string, arrived time.Time, deadline Deadline, expir
 	return w
 }
 
-// Bypass returns the Wait of a call that starts immediately. The caller must call Finish.
-func (r *Rule) Bypass(now, deadline time.Time) *Wait {
-	return &Wait{rule: r, arrived: now, started: now, timeout: deadline.Sub(now)}
-}
-
 func (w *Wait) reachedCutoff() bool {
 	w.rule.mu.Lock()
 	defer w.rule.mu.Unlock()
@@ -144,7 +139,7 @@ func (w *Wait) stopLocked() {
 	}
 }
 
-// ShedElsewhere records that a started call was shed further along its path.
+// ShedElsewhere records that a call was shed for a reason other than its cutoff, such as further along its path.
 func (w *Wait) ShedElsewhere(now time.Time) {
 	if w == nil {
 		return
@@ -154,22 +149,19 @@ func (w *Wait) ShedElsewhere(now time.Time) {
 	w.rule.noteLossLocked(w.timeout, now)
 }
 
-// Finish records that a started call has released its slot. It returns the fraction of the call's timeout for which
-// it held the slot, and whether it missed its deadline.
-func (w *Wait) Finish(now time.Time) (share float64, timedOut bool) {
+// Finish records that a started call has released its slot.
+func (w *Wait) Finish(now time.Time) {
 	if w == nil || w.started.IsZero() {
-		return 0, false
+		return
 	}
 	r, took := w.rule, now.Sub(w.started)
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	timedOut = now.Sub(w.arrived) >= w.timeout
-	if !timedOut {
+	if now.Sub(w.arrived) < w.timeout {
 		r.service.add(w.topic, took, now)
 	} else if w.started.Sub(w.arrived) > w.timeout/minTimeoutShare {
 		// Count the timeout as a loss only if the call spent a significant time in the queue.
 		r.service.of(w.topic).addTimeout(took, now)
 		r.noteLossLocked(w.timeout, now)
 	}
-	return float64(took) / float64(max(w.timeout, 1)), timedOut
 }

@@ -48,7 +48,12 @@ func (m *machine) enqueue(t *rapid.T) {
 
 func (m *machine) bypass(t *rapid.T) {
 	c := &call{arrived: time.Now(), started: time.Now(), timeout: anyTimeout.Draw(t, "timeout")}
-	m.waits[c], m.running = m.rule.Bypass(c.arrived, c.arrived.Add(c.timeout)), append(m.running, c)
+	m.waits[c], m.running = m.startedWait(c.timeout), append(m.running, c)
+}
+
+// startedWait returns the Wait of a call that starts as it arrives.
+func (m *machine) startedWait(timeout time.Duration) *Wait {
+	return &Wait{rule: &m.rule, arrived: time.Now(), started: time.Now(), timeout: timeout}
 }
 
 func drawCall(t *rapid.T, calls []*call) (c *call, others []*call) {
@@ -86,25 +91,23 @@ func (m *machine) leave(t *rapid.T) {
 	if wantWrapped := isLost && cause != ErrShed; !errors.Is(got, cause) || wantWrapped != (got != cause) || isLost && !errors.Is(got, ErrShed) {
 		t.Fatalf("Leave(%v) = %v, want the cause, and ErrShed if the call is lost (%v)", cause, got, isLost)
 	}
-	if share, timedOut := m.waits[c].Finish(time.Now()); share != 0 || timedOut || m.waits[c].IsWaiting() {
-		t.Fatalf("a call that has left finishes with %v, %v; want 0, false", share, timedOut)
+	m.waits[c].Finish(time.Now()) // must have no effect
+	if m.waits[c].IsWaiting() {
+		t.Fatal("a call that has left is still waiting")
 	}
 }
 
 func (m *machine) finish(t *rapid.T) {
 	var c *call
 	c, m.running = drawCall(t, m.running)
-	share, timedOut := m.waits[c].Finish(time.Now())
-	wantShare, want := float64(time.Since(c.started))/float64(c.timeout), m.model.finish(c)
-	if share != wantShare || timedOut != want {
-		t.Fatalf("Finish returned %v, %v; want %v, %v", share, timedOut, wantShare, want)
-	}
+	m.waits[c].Finish(time.Now())
+	m.model.finish(c)
 }
 
 func (m *machine) shedElsewhere(t *rapid.T) {
 	timeout := anyTimeout.Draw(t, "timeout")
 	for range rapid.SampledFrom([]int{1, 20}).Draw(t, "count") {
-		m.rule.Bypass(time.Now(), time.Now().Add(timeout)).ShedElsewhere(time.Now())
+		m.startedWait(timeout).ShedElsewhere(time.Now())
 		m.model.lose(timeout)
 	}
 }

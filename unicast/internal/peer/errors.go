@@ -76,5 +76,5 @@ func Busy(ctx context.Context, limit int, what string) error {
 }
 
 func TooManyCalls(calls int, cause error) error {
-	return fmt.Errorf("%w: %d requests in flight, which is the current limit per peer (Config.InFlight): %w", ErrBusy, calls, cause)
+	return fmt.Errorf("%w: %d requests in flight, which is the current limit per peer (the handler or the link is at capacity, or Config.InFlight is too low): %w", ErrBusy, calls, cause)
 }

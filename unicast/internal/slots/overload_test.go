@@ -36,26 +36,6 @@ func TestExtraSlots(t *testing.T) {
 	}
 }
 
-func TestTimeoutsWithdrawTheExtraSlots(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		p, need := &Pool{Calls: 8, Bytes: 1000, Elastic: true}, Need{Path: lowLatencyPath{}}
-		hung, next := requestWithin(p, need, time.Second, 32), requestWithin(p, need, time.Hour, 500)
-		time.Sleep(time.Second)
-		for _, w := range hung {
-			w.Release()
-		}
-		if p.Taken() != 8 {
-			t.Errorf("got %d calls in flight after the timeouts, want 8", p.Taken())
-		}
-		for _, w := range next[:400] {
-			w.Release()
-		}
-		if p.Taken() != 32 {
-			t.Errorf("got %d calls in flight after the recovery, want 32", p.Taken())
-		}
-	})
-}
-
 func TestSlotSkipsCallsThatCannotFinish(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p, need := &Pool{Calls: 1, Bytes: 1000}, Need{Path: lowLatencyPath{}}

@@ -3,8 +3,6 @@ package slots
 import (
 	"container/list"
 	"strings"
-
-	"github.com/parley-mesh/parley/internal/limit/overload"
 )
 
 // idleTopics is the number of idle topics that may be cached, so that an isolated call does not allocate.
@@ -13,18 +11,24 @@ const idleTopics = 64
 type topic struct {
 	name        string
 	all, common load
-	family      *load // spare slots held by all topics with the same first token, such as "render.1" and "render.2"
+	family      *family
+	limit       limit
 
-	queue list.List // *Waiter values, oldest first
-	rule  overload.Rule
+	queue list.List     // *Waiter values, oldest first
 	entry *list.Element // in Pool.waiting while queue is not empty
+}
+
+// A family consists of the topics with the same first token, such as "render.1" and "render.2".
+type family struct {
+	spare  load
+	probes int
 }
 
 // topics holds the topics that have calls, and some idle ones.
 type topics struct {
 	latest   *topic
 	byName   map[string]*topic
-	families map[string]*load
+	families map[string]*family
 	kept     int // number of topics that the last sweep kept
 }
 
@@ -40,7 +44,7 @@ func (ts *topics) get(name string) *topic {
 		}
 		t = &topic{name: name, family: ts.families[familyOf(name)]}
 		if t.family == nil {
-			t.family = new(load)
+			t.family = new(family)
 		}
 		ts.put(t)
 	}
@@ -55,7 +59,7 @@ func (ts *topics) put(t *topic) {
 
 func (ts *topics) sweep() {
 	all := ts.byName
-	ts.byName, ts.families = make(map[string]*topic), make(map[string]*load)
+	ts.byName, ts.families = make(map[string]*topic), make(map[string]*family)
 	for _, t := range all {
 		if t.all.calls > 0 || t.queue.Len() > 0 {
 			ts.put(t)

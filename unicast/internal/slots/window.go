@@ -43,36 +43,3 @@ func (w *window) slots(need *Need, memory int) int {
 // concurrent calls even on a low-latency link. The slots beyond Config.Calls are called extra slots. The factor is
 // small because a receiver has memory for only about 16,000 handlers across all senders.
 const ExtraFactor = 4
-
-// recoveryCalls is how many calls must finish in time to regain one extra slot.
-const recoveryCalls = 16
-
-// recoveryTime is the time without timeouts after which a lightly loaded Pool regains all extra slots.
-const recoveryTime = 10 * time.Second
-
-// backoff withdraws the extra slots while calls are timing out. The receiver is then hung or overloaded, so further
-// calls should wait on the sender, where they can be shed.
-type backoff struct {
-	debt       int // number of calls that must finish in time to regain all extra slots
-	timedOutAt time.Time
-}
-
-// slots returns the number of common slots, including the extra ones.
-func (b *backoff) slots(calls int) int { return ExtraFactor*calls - b.debt/recoveryCalls }
-
-// record updates the debt after a call. share is the fraction of its allowed time that the call spent on the receiver.
-// A timeout counts only if that was nearly all of it, and a success only if the call had time to spare.
-func (b *backoff) record(share float64, timedOut bool, calls int) {
-	if timedOut && share > 0.85 {
-		b.debt = min(b.debt+2*recoveryCalls, (ExtraFactor-1)*calls*recoveryCalls)
-		b.timedOutAt = time.Now()
-	} else if !timedOut && share < 0.7 {
-		b.debt = max(b.debt-1, 0)
-	}
-}
-
-func (b *backoff) expire() {
-	if b.debt > 0 && time.Since(b.timedOutAt) > recoveryTime {
-		b.debt = 0
-	}
-}

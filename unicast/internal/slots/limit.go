@@ -1,0 +1,191 @@
+package slots
+
+import "time"
+
+const (
+	// A call's slack is its timeout minus the time that it needs without a queue. A call is late if it loses more than
+	// lateShare of its slack after it was sent, and prompt if it loses less than promptShare.
+	lateShare   = 0.3
+	promptShare = 0.1
+
+	roundsPerTimeout = 16
+	normalGain       = 64 // number of prompt or timed-out calls over which the normal time is forgotten
+	noiseShare       = 8  // times that differ by less than 1/noiseShare count as equal
+	aloneTimeouts    = 3  // timeouts for which single calls must be equally late to count as normal
+	hangAfter        = 3  // consecutive timeouts that suggest a backlog or a hung receiver
+)
+
+// A limit bounds the calls in flight so that a backlog forms on the sender, where calls can be shed, and not in a
+// socket or inside a handler.
+//
+// The limit applies only once there is evidence of a backlog: even the quickest calls are late and getting later, or
+// calls only time out. It then admits as many calls as the receiver answers before a call would be late. Every answer
+// measures that rate, as the number of answers that arrived while its call was in flight divided by the time that it
+// took. The limit is thus a rate and not a count, and a call with a longer timeout may join a longer backlog.
+//
+// The zero value admits every call.
+type limit struct {
+	rate  float64   // answers per second: the highest measurement of this round and the last
+	until time.Time // when the limit lapses unless it is needed again; zero if it does not apply
+
+	fastest time.Duration // time of the quickest calls without a queue; 0 if unknown
+	normal  time.Duration // time of the slowest calls without a queue
+	needed  time.Duration // the least time that a call needs at present, including any queue
+
+	round   round
+	plateau sample // the quickest call of the first late round with the present delay; zero if calls are not late
+
+	promptSent time.Time // when the latest prompt call was sent
+	answers    int       // total; may wrap around
+	timeouts   int       // calls that have timed out with no answer since they were sent
+}
+
+// A mark is the state of a limit when a call takes its slot.
+type mark struct {
+	inFlight int // including the call
+	answers  int
+}
+
+func (l *limit) mark(inFlight int) mark { return mark{inFlight, l.answers} }
+
+// A sample describes a call that was sent and has finished.
+type sample struct {
+	mark
+	sent          time.Time
+	took, timeout time.Duration
+
+	// served counts the answers that arrived during the call, including its own. Unlike inFlight, it omits the calls
+	// ahead that the receiver has dropped.
+	served int
+}
+
+func (s *sample) end() time.Time { return s.sent.Add(s.took) }
+
+// A round holds the answers of a short period, so that one slow call does not change the limit.
+type round struct {
+	begun    time.Time
+	quickest sample
+	rate     float64 // the highest that a call has measured
+}
+
+// plusSlack returns base plus a share of the slack that timeout leaves.
+func plusSlack(base, timeout time.Duration, share float64) time.Duration {
+	return base + time.Duration(share*float64(max(timeout-base, 0)))
+}
+
+func (l *limit) lateAfter(timeout time.Duration) time.Duration {
+	return plusSlack(l.normal, timeout, lateShare)
+}
+
+func (l *limit) applies() bool { return !l.until.IsZero() }
+
+func (l *limit) applyUntil(until time.Time) {
+	if until.After(l.until) {
+		l.until = until
+	}
+}
+
+// admits reports whether a call with the given timeout may join inFlight others.
+func (l *limit) admits(inFlight int, timeout time.Duration, now time.Time) bool {
+	if now.After(l.until) {
+		l.until = time.Time{}
+		return true
+	}
+	if inFlight == 0 || float64(inFlight) < l.rate*l.lateAfter(timeout).Seconds() {
+		return true
+	}
+	l.applyUntil(now.Add(2 * timeout))
+	return false
+}
+
+// isHopeless reports whether a waiting call has too little time left to be answered. A call that has hardly waited is
+// never hopeless, because only such a call can show that the receiver has recovered or has become slower.
+func (l *limit) isHopeless(left, timeout time.Duration) bool {
+	return l.applies() && left < min(l.needed, timeout-timeout/roundsPerTimeout)
+}
+
+func (l *limit) recordAnswer(s sample) {
+	now := s.end()
+	l.answers++
+	s.served = l.answers - s.answers
+	l.timeouts, l.needed = 0, min(l.needed, s.took)
+	if s.took > s.timeout {
+		// The timeout was extended because a transfer was making progress, so a backlog does not fail these calls.
+		l.until, l.plateau = time.Time{}, sample{}
+		return
+	}
+	if l.fastest == 0 || s.took < l.fastest {
+		l.fastest = s.took
+		l.normal = max(l.normal, s.took)
+	}
+	if l.promptSent.After(s.sent) {
+		// A later call has found no queue, so this call is slow by nature.
+		l.normal = max(l.normal, s.took)
+	}
+
+	rate := float64(s.served) / s.took.Seconds()
+	switch {
+	case s.took > l.lateAfter(s.timeout):
+		// Admit at least one call fewer. Otherwise rounding could hold the limit at a value that is too low for a
+		// handler that has become slower, and finishRound would never see the difference in load.
+		rate = float64(s.served-1) / s.took.Seconds()
+	case s.took <= plusSlack(l.fastest, s.timeout, promptShare):
+		// Without a queue, the rate reflects the callers and not the receiver, so let the calls in flight double.
+		rate = max(rate, 2*float64(s.inFlight)/l.lateAfter(s.timeout).Seconds())
+		l.promptSent = s.sent
+		l.forgetNormal()
+	}
+	l.rate = max(l.rate, rate)
+
+	r := &l.round
+	r.rate = max(r.rate, rate)
+	if r.quickest.took == 0 || s.took < r.quickest.took {
+		r.quickest = s
+	}
+	if now.Sub(r.begun) >= s.timeout/roundsPerTimeout {
+		l.finishRound(now)
+	}
+}
+
+func (l *limit) forgetNormal() { l.normal -= (l.normal - l.fastest) / normalGain }
+
+func (l *limit) finishRound(now time.Time) {
+	quickest := l.round.quickest
+	l.rate, l.needed = l.round.rate, quickest.took
+	l.round = round{begun: now}
+	before := l.plateau
+	switch {
+	case quickest.took <= l.lateAfter(quickest.timeout):
+		l.plateau = sample{}
+	case (quickest.took - before.took).Abs() > before.took/noiseShare:
+		l.plateau = quickest
+		if before.took > 0 && quickest.took > before.took {
+			l.applyUntil(now.Add(2 * quickest.timeout)) // a backlog is growing
+		}
+	case max(quickest.served, before.served) >= 2*min(quickest.served, before.served)+4:
+		// The delay does not depend on the load, so the handler or the link has become slower.
+		l.fastest, l.normal = quickest.took, quickest.took
+	case quickest.inFlight == 1 && quickest.sent.Sub(before.sent) > aloneTimeouts*quickest.timeout:
+		// The delay persists although no call of this sender is ahead. The long wait usually rules out the backlog of
+		// other senders, which varies.
+		l.fastest, l.normal = quickest.took, quickest.took
+	}
+}
+
+func (l *limit) recordTimeout(s sample) {
+	if l.answers != s.answers || s.took <= l.normal {
+		return // other calls are being answered, or this one had too little time
+	}
+	l.timeouts++
+	if l.timeouts < hangAfter {
+		return
+	}
+	l.forgetNormal()
+	l.needed, l.plateau = s.timeout, sample{}
+	// The true rate is unknown, but lower than would have let this call finish.
+	rate := float64(s.inFlight) / s.timeout.Seconds() / 2
+	if !l.applies() || rate < l.rate {
+		l.rate = rate
+	}
+	l.applyUntil(s.end().Add(2 * s.timeout))
+}
