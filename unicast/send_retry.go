@@ -9,6 +9,7 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/net/sockerr"
 	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/sp"
@@ -91,7 +92,7 @@ func (m *Messenger) address(c *callState, env *codec.Envelope, l *peer.Link, now
 }
 
 func (m *Messenger) exchange(c *callState, env *codec.Envelope) ([]byte, *Error) {
-	reply, failure, class := m.attempt(c, env)
+	reply, failure, class := m.attemptUnlessKilled(c, env)
 	if failure == nil {
 		return reply, nil
 	}
@@ -108,9 +109,30 @@ func (m *Messenger) retryAfter(c *callState, env *codec.Envelope, class retryCla
 			return nil, last
 		}
 		c.step("retry", "", failure)
-		reply, failure, class = m.attempt(c, env)
+		reply, failure, class = m.attemptUnlessKilled(c, env)
 	}
 	return reply, nil
+}
+
+// waitsForRestart reports whether the next instance of a node could still complete the call.
+func (m *Messenger) waitsForRestart(c *callState) bool {
+	return m.cfg.RestartWait > 0 && (!c.retry.mayBeHandled || c.options.idempotent)
+}
+
+// attemptUnlessKilled makes the next attempt. A call that does not wait for a restart fails as soon as the node's port
+// refuses connections, which is seconds before the node is listed as failed.
+func (m *Messenger) attemptUnlessKilled(c *callState, env *codec.Envelope) ([]byte, *Error, retryClass) {
+	if env.Kind != codec.KindPing && !m.waitsForRestart(c) {
+		waiting, stop := c.waiting()
+		defer stop()
+		l, failure := m.connect(waiting, peer.Calls, env.To, peer.UntilRefused)
+		if failure != nil {
+			c.step("connect", failure.URL, failure)
+			return nil, failure, classOf(failure, env.To)
+		}
+		defer l.Release()
+	}
+	return m.attempt(c, env)
 }
 
 // awaitRetry waits until the next attempt of a failed call is due, and returns nil. If the call must not be retried,
@@ -172,8 +194,8 @@ func (m *Messenger) retryUntil(c *callState, env *codec.Envelope, f retryClass, 
 		until = m.expectedUntil(env.To, failure.Err, c.options.restartWait)
 		return until, time.Now().Before(until)
 	case noLink:
-		// The node is in the Directory, so a later dial may succeed, unless the error is local.
-		return until, !peer.IsLocal(failure)
+		// The node is in the Directory, so a later dial may succeed, unless the error is local or the instance is gone.
+		return until, !peer.IsLocal(failure) && (m.waitsForRestart(c) || !sockerr.Refused(failure))
 	case rejected:
 		// The node is probably restarting, so wait up to Config.RestartWait for its next instance.
 		if r.rejectedSince.IsZero() {

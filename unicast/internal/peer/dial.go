@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/net/sockerr"
+	"github.com/parley-mesh/parley/internal/net/underlay"
 	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/sp"
 )
@@ -176,12 +178,14 @@ func (l *Link) awaitOpen(ctx context.Context, policy WaitPolicy, failed <-chan s
 		case <-ctx.Done():
 		}
 		l.pool.mu.Lock()
-		last := l.dialErr
+		last, isRefused := l.dialErr, l.isRefusedLocked()
 		failed = l.failed.Next()
 		l.pool.mu.Unlock()
 		switch {
 		// Even with UntilOpen, give up if authentication failed or the peer is at its connection limit.
-		case woken && (policy != UntilOpen || errors.Is(last, sp.ErrIdentity) || errors.Is(last, ErrBusy)):
+		case woken && (policy == NextDial || policy == FirstDial || errors.Is(last, sp.ErrIdentity) || errors.Is(last, ErrBusy)):
+			return last
+		case woken && policy == UntilRefused && isRefused:
 			return last
 		case ctx.Err() != nil && last != nil:
 			return &wiring.InterruptedError{State: last, Cause: await.Cause(ctx), IsStale: true}
@@ -191,6 +195,12 @@ func (l *Link) awaitOpen(ctx context.Context, policy WaitPolicy, failed <-chan s
 			return errMoved
 		}
 	}
+}
+
+// isRefusedLocked reports whether the last dial shows that the peer's process is gone. A firewall can refuse connections
+// too, so for a peer that needed a relay, a relay must also report that it has no route. pool.mu is held.
+func (l *Link) isRefusedLocked() bool {
+	return sockerr.Refused(l.dialErr) && (!l.peer.wasRelayed || errors.Is(l.dialErr, underlay.ErrNoRoute))
 }
 
 // DialError returns the error from dialing the main connection to node, if both the direct path and the relays have

@@ -158,6 +158,7 @@ func (l *Link) admitUsers() {
 	l.Spliced = l.Progress().Spliced
 	l.used.Store(p.epoch.Add(1))
 	l.openedAt = time.Now()
+	n.wasRelayed = l.Via != ""
 	l.open.Store(true)
 	close(l.opened)
 	p.startMonitorLocked(n)

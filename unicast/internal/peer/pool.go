@@ -114,9 +114,10 @@ func (p *Pool) Warn(msg string, args ...any) {
 type WaitPolicy uint8
 
 const (
-	UntilOpen WaitPolicy = iota // keep waiting after failed dials, unless authentication fails or the peer is at its connection limit
-	NextDial                    // wait until the next dial fails
-	FirstDial                   // like NextDial, but do not wait if a dial has already failed; only for Calls
+	UntilOpen    WaitPolicy = iota // keep waiting after failed dials, unless authentication fails or the peer is at its connection limit
+	UntilRefused                   // like UntilOpen, but also give up once the node's port refuses connections and no relay reaches it
+	NextDial                       // wait until the next dial fails
+	FirstDial                      // like NextDial, but do not wait if a dial has already failed; only for Calls
 )
 
 // Connect returns an open link to node, dialing it if necessary. The caller must release the link.
