@@ -1,11 +1,13 @@
 package sp
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"time"
 
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/net/culprit"
 	"github.com/parley-mesh/parley/internal/net/tcp"
 	"github.com/parley-mesh/parley/sp/internal/stream"
 	"github.com/parley-mesh/parley/sp/internal/wire"
@@ -18,6 +20,9 @@ type Pair struct {
 	*inbox
 	lane lane
 	kept [][]byte // messages that the last connection did not write; guarded by Socket.mu
+
+	guard resendGuard
+	trial culprit.Trial // of the current connection; guarded by Socket.mu
 }
 
 // NewPair returns a Pair with no connection. It fails if cfg is invalid.
@@ -25,8 +30,9 @@ func NewPair(cfg Config) (_ *Pair, err error) {
 	p := &Pair{inbox: newInbox()}
 	p.Socket, err = p.inbox.newSocket(role{
 		info: wire.Pair, backPressure: true, sends: true, ordered: true, onShutdown: p.inbox.close,
-		full: (*Socket).single, maxPipes: 1,
+		full: (*Socket).single, maxPipes: 1, shutdown: p.Shutdown,
 		onConnect: func(l *link) {
+			p.trial = p.guard.begin(l)
 			l.out.Restore(p.kept)
 			p.kept = nil
 		},
@@ -49,7 +55,7 @@ func (p *Pair) keepUnsent(l *link) {
 	p.Socket.mu.Lock()
 	defer p.Socket.mu.Unlock()
 	if !p.isDraining() {
-		p.kept, l.unsentCounted = l.out.Unsent(), true
+		p.kept, l.unsentCounted = p.guard.end(l, p.trial, l.out.Unsent()), true
 	}
 }
 
@@ -57,7 +63,8 @@ func (p *Pair) keepUnsent(l *link) {
 // Config.QueueBytes, or until ctx is done.
 //
 // Messages from one goroutine are sent in order. Messages that were not completely written when the connection
-// was lost are sent first on the next connection.
+// was lost are sent first on the next connection. A message that repeatedly ends its connection is dropped, counted as
+// SendLost and reported by Shutdown.
 //
 // An error matches both ErrNotSent and its cause: ErrTooLarge, the context's error or ErrClosed.
 func (p *Pair) Send(ctx context.Context, parts ...[]byte) error {
@@ -94,7 +101,9 @@ func (p *Pair) send(ctx context.Context, parts [][]byte) error {
 //
 // The error is a *DrainError if any messages were not written, including because there was no connection. Any
 // other error matches the context's cause.
-func (p *Pair) Shutdown(ctx context.Context) error { return p.Socket.Shutdown(ctx) }
+func (p *Pair) Shutdown(ctx context.Context) error {
+	return cmp.Or(p.shutdownSender(ctx), p.guard.report(p.Socket))
+}
 
 // Close closes the socket immediately. Queued messages are counted as SendLost, and unreceived messages as
 // Dropped. Close always returns nil and may be called more than once.

@@ -1,6 +1,7 @@
 package sp
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -8,6 +9,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/net/culprit"
 	"github.com/parley-mesh/parley/sp/internal/stream"
 	"github.com/parley-mesh/parley/sp/internal/wire"
 )
@@ -20,6 +22,7 @@ import (
 type Pusher struct {
 	*Socket
 	rotation rotation
+	guard    resendGuard
 }
 
 // NewPusher returns a Pusher with no connections. It fails if cfg is invalid.
@@ -31,14 +34,14 @@ func NewPusher(cfg Config) (*Pusher, error) {
 		loseKept: func() { p.loseAll(&p.rotation.mu, &p.rotation.requeued) },
 		onConnect: func(l *link) {
 			c := clientOf(l)
-			m := &member{l: l, c: c, push: &PushConn{c: c}}
+			m := &member{l: l, c: c, push: &PushConn{c: c}, trial: p.guard.begin(l)}
 			l.member = m
 			l.out.OnWritten = func(n int) { p.rotation.unload(m, n) }
 			p.rotation.add(m)
 		},
 		read: func(l *link, _ *reading) bool {
 			l.member.push.read()
-			unsent := l.member.push.takeUnsent()
+			unsent := p.guard.end(l, l.member.trial, l.member.push.takeUnsent())
 			if len(unsent) > 0 {
 				l.closeSuccessor()
 			}
@@ -65,8 +68,9 @@ func NewPusher(cfg Config) (*Pusher, error) {
 // copied if they can be written within milliseconds.
 //
 // A nil error means only that the message was queued. When a connection breaks, its unwritten messages move to
-// another connection, but written messages may be silently lost. Stats.SendLost counts the messages that are
-// never written.
+// another connection, but written messages may be silently lost. A message that repeatedly ends its connection, as
+// one does that exceeds the peer's size limit, is dropped and reported by Drain. Stats.SendLost counts the messages
+// that are never written.
 //
 // An error matches both ErrNotSent and its cause: ErrTooLarge, the context's error or ErrClosed.
 func (p *Pusher) Send(ctx context.Context, parts ...[]byte) error {
@@ -107,8 +111,16 @@ func (p *Pusher) waitError(cause error) error {
 }
 
 // Drain waits until all messages queued before the call have been written to a connection. If it fails, the
-// error is a *DrainError that reports how much was not written and why.
+// error is a *DrainError that reports how much was not written and why. It also fails if a message was dropped since
+// the previous call; see [Pusher.Send].
 func (p *Pusher) Drain(ctx context.Context) error {
+	if err := p.drain(ctx); err != nil {
+		return err
+	}
+	return p.guard.report(p.Socket)
+}
+
+func (p *Pusher) drain(ctx context.Context) error {
 	err := p.drained(ctx)
 	messages, bytes := p.unsent()
 	if p.isClosing() {
@@ -173,19 +185,21 @@ func (p *Pusher) unsent() (messages, bytes uint64) {
 // still handle their messages. The error matches the context's cause or a connection's error.
 func (p *Pusher) Shutdown(ctx context.Context) error {
 	p.rotation.close()
-	if err := p.Drain(ctx); err != nil {
+	if err := p.drain(ctx); err != nil {
 		_ = p.Close()
 		if left, ok := err.(*DrainError); ok { // update the counts, because a write in progress may have completed
 			left.Messages, left.Bytes = p.stats.sendLost.Load(), p.stats.sendLostBytes.Load()
 		}
 		return err
 	}
+	dropped := p.stats.sendLost.Load() // while the socket is open, only the guard loses messages
 	err := p.closeGracefully(ctx)
 	_ = p.Close()
-	if lost := p.Drain(ctx); lost != nil { // a concurrent Send may have queued more messages
-		return lost
+	lost := p.drain(ctx) // a concurrent Send may have queued more messages
+	if left, ok := lost.(*DrainError); ok && left.Messages == dropped {
+		left.Err = culprit.Err
 	}
-	return err
+	return cmp.Or(lost, err)
 }
 
 func (p *Pusher) closeGracefully(ctx context.Context) error {

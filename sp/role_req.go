@@ -6,6 +6,7 @@ import (
 	"fmt"
 
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/net/culprit"
 	"github.com/parley-mesh/parley/sp/internal/wire"
 )
 
@@ -30,6 +31,10 @@ func Resend(n int) RequestOption { return RequestOption{resends: n} }
 // maxDeclines is how many times, per connection, a request may be declined. After that, the request waits in a
 // provider's queue, so that other requesters cannot starve it.
 const maxDeclines = 6
+
+// maxCuts is how many connections may close in the middle of one request before it fails. The request may be what
+// closes them, and each loss also fails the other requests on that connection.
+const maxCuts = 5
 
 // NewRequester returns a Requester with no connections. It fails if cfg is invalid.
 func NewRequester(cfg Config) (*Requester, error) {
@@ -71,7 +76,8 @@ func (r *Requester) retire(_ context.Context, l *link) {
 //
 // A request that was declined or not completely written moves to another connection. A request that may have
 // been handled is retried only if it is [Idempotent]. An error matches one of the following:
-//   - ErrNotSent: the request is safe to retry. The cause is ErrTooLarge, the context's error or ErrClosed.
+//   - ErrNotSent: the request is safe to retry. The cause is ErrTooLarge, the context's error, ErrClosed or, after
+//     five connections have closed in the middle of the request, the last connection's error.
 //   - ErrConnectionLost: a provider may have handled the request. If ctx or Close prevented a retry, the error
 //     also matches that cause.
 //   - ErrPanicked: the handler panicked. The request is not retried.
@@ -96,7 +102,7 @@ func (r *Requester) Do(ctx context.Context, x *Exchange, opts ...RequestOption) 
 	}
 	var lost error // the error of an earlier attempt that the peer may have received
 	var ticket uint64
-	declined, losses, counted := 0, 0, 0
+	declined, losses, counted, cuts := 0, 0, 0, 0
 	for {
 		m, err := r.rotation.take(ctx, x.Deadline, 1, &ticket)
 		if err != nil {
@@ -124,6 +130,13 @@ func (r *Requester) Do(ctx context.Context, x *Exchange, opts ...RequestOption) 
 				err = notResent(lost, await.Cause(ctx))
 			}
 			return r.failed(m, err)
+		case unsent && m.mayHaveCut(x):
+			cuts++
+			if cuts == maxCuts && lost != nil {
+				return r.failed(m, notResent(lost, culprit.Err))
+			} else if cuts == maxCuts {
+				return r.failed(m, fmt.Errorf("%w; %w", err, culprit.Err))
+			}
 		case unsent:
 		case resends > 0 && errors.Is(err, ErrConnectionLost):
 			if losses++; losses > resends {
@@ -135,6 +148,14 @@ func (r *Requester) Do(ctx context.Context, x *Exchange, opts ...RequestOption) 
 		}
 		r.rotation.remove(m) // its connection is closed or closing
 	}
+}
+
+// mayHaveCut reports whether the connection closed in the middle of a request, and that request may be x.
+func (m *member) mayHaveCut(x *Exchange) bool {
+	written, end := m.l.out.Offsets()
+	messages, bytes := m.l.out.Pending()
+	partial := bytes + messages*wire.LengthSize - int(end-written)
+	return 0 < partial && partial < len(x.Head)+len(x.Body)
 }
 
 func isLate(ctx context.Context, err error) bool {

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/net/culprit"
 	"github.com/parley-mesh/parley/sp/internal/queue"
 	"github.com/parley-mesh/parley/sp/internal/stream"
 	"github.com/parley-mesh/parley/sp/internal/wire"
@@ -56,10 +57,11 @@ type rotation struct {
 }
 
 type member struct {
-	l    *link
-	c    *client
-	req  *RequestConn // set for a Requester
-	push *PushConn    // set for a Pusher
+	l     *link
+	c     *client
+	req   *RequestConn  // set for a Requester
+	push  *PushConn     // set for a Pusher
+	trial culprit.Trial // set for a Pusher
 
 	// rotation.mu guards these fields.
 	load     int

@@ -300,3 +300,25 @@ func TestReplySurvivesConnectionLossDuringHandler(t *testing.T) {
 		})
 	}
 }
+
+func TestPushThatEndsEveryConnectionIsLostAlone(t *testing.T) {
+	simulated(t, func(t *testing.T) {
+		const oversized = 12 << 20 // exceeds the buffers of a connection
+		w := newWorld()
+		h, came := topics()
+		there := w.listen(t, "node2", h, unicast.Config{})
+		m := w.listen(t, "node1", nil, unicast.Config{MaxMessage: oversized, QueueBytes: 2 * oversized})
+		mustPush(t, m, "earlier")
+		testwait.Receive(t, "the earlier push", came)
+		if err := m.Push(t.Context(), "node2", "oversized", make([]byte, oversized)); err != nil {
+			t.Fatal(err)
+		}
+		mustPush(t, m, "later")
+		if topic := testwait.Receive(t, "the later push", came); topic != "later" {
+			t.Errorf("got %s, want later", topic)
+		}
+		if lost, missing := m.Stats().PushesLost, there.Stats().Push.Missing; lost.ConnectionLost != 1 || missing != 1 {
+			t.Errorf("the sender lost %+v and the receiver misses %d, want 1 each", lost, missing)
+		}
+	})
+}

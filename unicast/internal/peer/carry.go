@@ -10,6 +10,7 @@ import (
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/friend"
+	"github.com/parley-mesh/parley/internal/net/culprit"
 	"github.com/parley-mesh/parley/unicast/internal/series"
 )
 
@@ -35,8 +36,9 @@ type carried struct {
 
 // A stall tracks a period in which no carried push was written: when it began, and how many links have been tried.
 type stall struct {
-	since time.Time
-	tries int
+	since    time.Time
+	tries    int
+	detector culprit.Detector
 }
 
 type carriedPush struct {
@@ -87,6 +89,7 @@ func (l *Link) carryUnwritten(err error) {
 	// Progress restarts the timeout for resending these pushes. A relayed link that stayed open counts as progress even
 	// if the peer confirmed nothing, because a slow handler can delay confirmations.
 	progressed := next > s.next || spliced && l.isOpen() && time.Since(l.openedAt) > confirmAfter
+	isStuck := written == s.next && len(pushes) > 0 && err != errMoved
 	s.next, s.written, s.broke = next, max(s.written, written), err != errMoved
 	c := l.peer.carried
 	// If the link broke while it was queuing carried pushes, the rest are still in c, and must follow these.
@@ -103,9 +106,22 @@ func (l *Link) carryUnwritten(err error) {
 	if progressed || c.since.IsZero() {
 		c.stall = stall{since: time.Now()}
 	}
+	if c.detector.End(l.trial, isStuck) {
+		l.dropCulpritLocked(c)
+	}
 	if c.tries >= maxRepeats {
 		c.dropRepeats()
 	}
+}
+
+// dropCulpritLocked discards the first carried push, which has ended every link. pool.mu is held.
+func (l *Link) dropCulpritLocked(c *carried) {
+	size := len(c.pushes[0].frame)
+	c.pushes, c.bytes = slices.Delete(c.pushes, 0, 1), c.bytes-size
+	c.numbering.next++ // the receiver counts it as missing
+	c.stall = stall{since: time.Now()}
+	l.pool.Lost(l.peer.name, culprit.Err, 1, size)
+	l.pool.Warn("a push was dropped", slog.String("peer", l.peer.name), slog.Int("bytes", size), slog.Any("err", culprit.Err))
 }
 
 func (l *Link) toCarried(frames [][]byte) (pushes []carriedPush, size int) {
@@ -141,8 +157,16 @@ func (l *Link) sendCarried() error {
 	c := n.carried
 	if c != nil {
 		c.sending = true
+		l.trial = c.detector.Begin()
 	}
 	p.mu.Unlock()
+	if l.trial.Idle > 0 {
+		select {
+		case <-time.After(l.trial.Idle):
+		case <-l.out.Done():
+		case <-l.ctx.Done():
+		}
+	}
 	if err := l.continueSeries(c); err != nil {
 		return err
 	}

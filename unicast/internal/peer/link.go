@@ -10,6 +10,7 @@ import (
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/friend"
+	"github.com/parley-mesh/parley/internal/net/culprit"
 	"github.com/parley-mesh/parley/sp"
 	"github.com/parley-mesh/parley/unicast/internal/slots"
 	"github.com/parley-mesh/parley/unicast/internal/wait"
@@ -35,6 +36,7 @@ type Link struct {
 	out       *sp.PushConn    // set for Pushes
 	greetings uint64          // number of messages on out that were not pushes
 	numbering *numbering      // sequence state of the pushes
+	trial     culprit.Trial   // set if the link took over carried pushes
 	resend    *resendBuffer   // nil if written pushes are not kept for resending
 
 	pool     *Pool

@@ -10,6 +10,7 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/cli/command"
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/net/culprit"
 	"github.com/parley-mesh/parley/internal/text/display"
 	"github.com/parley-mesh/parley/sp"
 )
@@ -218,8 +219,11 @@ func (s *socketRun) deliverySummary(before, after sp.Stats) string {
 
 func (s *socketRun) undelivered(what string, drainErr, err error) error {
 	code, outcome := api.CodeNoReply, api.Unknown
-	if errors.Is(drainErr, context.DeadlineExceeded) {
+	switch {
+	case errors.Is(drainErr, context.DeadlineExceeded):
 		code = api.CodeTimeout
+	case errors.Is(drainErr, culprit.Err):
+		code, drainErr = api.CodeTooLarge, fmt.Errorf("%w; raise --recv-maxsz on the receiver", drainErr)
 	}
 	text := fmt.Sprintf("sent %s, but not all are known to have reached the peers (%s): %s", what, outcome, reasonOf(drainErr))
 	if err != nil {
