@@ -195,6 +195,12 @@ func TestBacklogAtEveryLoad(t *testing.T) {
 	}
 }
 
+// Each sender sees the others' backlog, and must not come to accept it as the handler's normal time.
+func TestSharedBacklogKeepsGoodputForLong(t *testing.T) {
+	testwait.LongOnly(t)
+	backlogCase{callers: 30}.run(t, 2, 300)
+}
+
 // bimodal returns a handler that needs 900 ms for a share of its calls, and 5 ms for the others.
 func bimodal(slowShare float64) unicast.Handler {
 	var mu sync.Mutex

@@ -1,6 +1,9 @@
 package slots
 
-import "time"
+import (
+	"cmp"
+	"time"
+)
 
 const (
 	// A call's slack is its timeout minus the time that it needs without a queue. A call is late if it loses more than
@@ -11,6 +14,7 @@ const (
 	roundsPerTimeout = 16
 	normalGain       = 64 // number of prompt or timed-out calls over which the normal time is forgotten
 	noiseShare       = 8  // times that differ by less than 1/noiseShare count as equal
+	noiseCalls       = 12 // by how many calls the load of one sender among many varies by chance
 	aloneTimeouts    = 3  // timeouts for which single calls must be equally late to count as normal
 	hangAfter        = 3  // consecutive timeouts that suggest a backlog or a hung receiver
 )
@@ -31,6 +35,10 @@ type limit struct {
 	fastest time.Duration // time of the quickest calls without a queue; 0 if unknown
 	normal  time.Duration // time of the slowest calls without a queue
 	needed  time.Duration // the least time that a call needs at present, including any queue
+
+	// former is the value of fastest before it was raised on evidence that other senders' backlog could also explain. It
+	// is 0 if there is no such doubt.
+	former time.Duration
 
 	round   round
 	plateau sample // the quickest call of the first late round with the present delay; zero if calls are not late
@@ -53,6 +61,7 @@ type sample struct {
 	mark
 	sent          time.Time
 	took, timeout time.Duration
+	isAnswered    bool // otherwise the call has timed out
 
 	// served counts the answers that arrived during the call, including its own. Unlike inFlight, it omits the calls
 	// ahead that the receiver has dropped.
@@ -104,8 +113,15 @@ func (l *limit) isHopeless(left, timeout time.Duration) bool {
 	return l.applies() && left < min(l.needed, timeout-timeout/roundsPerTimeout)
 }
 
-func (l *limit) recordAnswer(s sample) {
-	now := s.end()
+func (l *limit) record(s *sample) {
+	if s.isAnswered {
+		l.recordAnswer(s)
+	} else {
+		l.recordTimeout(s)
+	}
+}
+
+func (l *limit) recordAnswer(s *sample) {
 	l.answers++
 	s.served = l.answers - s.answers
 	l.timeouts, l.needed = 0, min(l.needed, s.took)
@@ -118,29 +134,40 @@ func (l *limit) recordAnswer(s sample) {
 		l.fastest = s.took
 		l.normal = max(l.normal, s.took)
 	}
-	if l.promptSent.After(s.sent) {
+	if s.took > l.normal && l.promptSent.After(s.sent) {
 		// A later call has found no queue, so this call is slow by nature.
-		l.normal = max(l.normal, s.took)
+		l.normal = s.took
 	}
+	isPrompt := s.took <= plusSlack(l.fastest, s.timeout, promptShare)
+	if isPrompt {
+		l.promptSent = s.sent
+		l.forgetNormal()
+	}
+	if isPrompt && !l.applies() {
+		// Nearly all calls end here: there is no backlog, and so no need to measure the rate.
+		l.round.quickest.took, l.plateau.took = 0, 0
+		return
+	}
+	l.measureRate(s, isPrompt)
+}
 
+func (l *limit) measureRate(s *sample, isPrompt bool) {
 	rate := float64(s.served) / s.took.Seconds()
 	switch {
 	case s.took > l.lateAfter(s.timeout):
 		// Admit at least one call fewer. Otherwise rounding could hold the limit at a value that is too low for a
 		// handler that has become slower, and finishRound would never see the difference in load.
 		rate = float64(s.served-1) / s.took.Seconds()
-	case s.took <= plusSlack(l.fastest, s.timeout, promptShare):
+	case isPrompt:
 		// Without a queue, the rate reflects the callers and not the receiver, so let the calls in flight double.
 		rate = max(rate, 2*float64(s.inFlight)/l.lateAfter(s.timeout).Seconds())
-		l.promptSent = s.sent
-		l.forgetNormal()
 	}
 	l.rate = max(l.rate, rate)
 
-	r := &l.round
+	r, now := &l.round, s.end()
 	r.rate = max(r.rate, rate)
 	if r.quickest.took == 0 || s.took < r.quickest.took {
-		r.quickest = s
+		r.quickest = *s
 	}
 	if now.Sub(r.begun) >= s.timeout/roundsPerTimeout {
 		l.finishRound(now)
@@ -162,19 +189,27 @@ func (l *limit) finishRound(now time.Time) {
 		if before.took > 0 && quickest.took > before.took {
 			l.applyUntil(now.Add(2 * quickest.timeout)) // a backlog is growing
 		}
-	case max(quickest.served, before.served) >= 2*min(quickest.served, before.served)+4:
+	case max(quickest.served, before.served) >= 2*min(quickest.served, before.served)+noiseCalls:
 		// The delay does not depend on the load, so the handler or the link has become slower.
-		l.fastest, l.normal = quickest.took, quickest.took
+		l.fastest, l.normal, l.former = quickest.took, quickest.took, 0
 	case quickest.inFlight == 1 && quickest.sent.Sub(before.sent) > aloneTimeouts*quickest.timeout:
-		// The delay persists although no call of this sender is ahead. The long wait usually rules out the backlog of
-		// other senders, which varies.
+		// The delay persists although no call of this sender is ahead. Other senders' calls may be.
+		l.former = cmp.Or(l.former, l.fastest)
 		l.fastest, l.normal = quickest.took, quickest.took
 	}
 }
 
-func (l *limit) recordTimeout(s sample) {
-	if l.answers != s.answers || s.took <= l.normal {
-		return // other calls are being answered, or this one had too little time
+func (l *limit) recordTimeout(s *sample) {
+	if s.took <= l.normal {
+		return // the call had too little time
+	}
+	if l.former > 0 {
+		// Otherwise, senders that share a backlog would raise each other's tolerance until all calls time out.
+		l.fastest = min(l.fastest, l.former)
+		l.normal, l.former = l.fastest, 0
+	}
+	if l.answers != s.answers {
+		return // other calls are being answered
 	}
 	l.timeouts++
 	if l.timeouts < hangAfter {

@@ -123,6 +123,18 @@ func TestLimitForgetsItsFastestCall(t *testing.T) {
 	}
 }
 
+func TestHandlerThatBecomesSlowerAndOverloaded(t *testing.T) {
+	withTraffic(t, func(t *testing.T, tr *traffic) {
+		tr.offer(parallel(10*ms), 200, 1)
+		workers := serial(10 * ms)
+		r := func() time.Time { return workers().Add(500 * ms) }
+		tr.offer(r, 200, 15)
+		if answered, _ := tr.offer(r, 200, 15); answered < 90 {
+			t.Errorf("%d calls a second were answered, want at least 90", answered)
+		}
+	})
+}
+
 func TestHungReceiverGetsFewCallsUntilItAnswers(t *testing.T) {
 	withTraffic(t, func(t *testing.T, tr *traffic) {
 		tr.offer(parallel(time.Hour), 200, 5)

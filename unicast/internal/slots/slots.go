@@ -159,20 +159,17 @@ func (p *Pool) connectionOf(need *Need) *connection {
 func (p *Pool) recordLocked(s *Slot, took time.Duration) {
 	t, c := s.topic, p.connectionOf(&s.need)
 	left := s.need.Deadline.Sub(s.Sent)
-	record := (*limit).recordAnswer
-	switch {
-	case !s.IsAnswered && took < left:
+	if !s.IsAnswered && took < left {
 		return // a rejection or a cancellation does not measure the delay
-	case !s.IsAnswered:
-		record = (*limit).recordTimeout
-	case s.wait == nil && p.waiting.Len() > 0:
+	}
+	if s.IsAnswered && s.wait == nil && p.waiting.Len() > 0 {
 		p.rule.Observe(t.name, s.Sent, took) // the first calls to wait need an estimate
 	}
-	call := sample{sent: s.Sent, took: took, timeout: cmp.Or(s.need.timeout, left), mark: s.onTopic}
-	record(&t.limit, call)
+	call := sample{mark: s.onTopic, sent: s.Sent, took: took, timeout: cmp.Or(s.need.timeout, left), isAnswered: s.IsAnswered}
+	t.limit.record(&call)
 	if s.kind != spare {
 		call.mark = s.onConnection
-		record(&c.limit, call)
+		c.limit.record(&call)
 	}
 }
 
