@@ -56,6 +56,13 @@ import (
 //
 // Version 3, and version 2 of the reply, are for messages to groups: see [Job].
 //
+// # Stamps
+//
+// Between two nodes, 8 bytes precede the ID of each SP request, in the place of two bridges: 0x7a5c, and a time in units
+// of 10 µs, whose last 31 bits follow a zero bit. It is a lower bound for the age of the connection at the receiver when
+// the request was queued, and the time to live counts from then. The receiver replaces it with the exact age in its
+// reply. A receiver may also treat the stamp as ordinary SP, and repeat it.
+//
 // # Hello
 //
 // A connection through a relay begins with a ping on the topic "$hello", whose body is the relay's name. The body of

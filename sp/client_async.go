@@ -2,7 +2,6 @@ package sp
 
 import (
 	"context"
-	"encoding/binary"
 	"math"
 
 	"github.com/parley-mesh/parley/internal/wiring"
@@ -43,9 +42,8 @@ func (a requestAPI) Begin(state *wiring.AsyncRequest, head, body []byte, to wiri
 	r.inFlight++
 	r.registerLocked(c)
 
-	var id [wire.WordSize]byte
-	binary.BigEndian.PutUint32(id[:], c.id)
-	end, lent := r.c.pipe.out.TryLend(id[:], head, body)
+	header := r.appendHeader(make([]byte, 0, stampSize+wire.WordSize), c.id)
+	end, lent := r.c.pipe.out.TryLend(header, head, body)
 	if end == 0 {
 		r.removeLocked(c)
 		return false

@@ -201,6 +201,7 @@ func (r *RequestConn) readOne() error {
 }
 
 func (r *RequestConn) deliver(frame []byte, own, chained bool) error {
+	frame = r.cutStamp(frame)
 	if len(frame) < wire.WordSize || frame[0]&wire.IDBit == 0 {
 		return r.handleNotice(frame)
 	}

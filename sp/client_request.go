@@ -2,7 +2,6 @@ package sp
 
 import (
 	"context"
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"math"
@@ -42,6 +41,7 @@ type RequestConn struct {
 	due      int64                 // no later than the earliest deadline, in nanoseconds after began
 	began    time.Time
 	sampler  sampler
+	clock    peerClock
 
 	admitted, rejected atomic.Bool // whether the listener has admitted or rejected the connection; see Early
 
@@ -98,7 +98,11 @@ type pendingCall struct {
 //
 // Errors: *URLError, an invalid Config, ErrHandshake, the context's cause, or an operating system error.
 func DialRequestConn(ctx context.Context, url string, cfg Config) (*RequestConn, error) {
-	c, err := dial(ctx, url, wire.Req, wire.WordSize, cfg)
+	header := wire.WordSize
+	if cfg.wired().Stamps {
+		header += stampSize
+	}
+	c, err := dial(ctx, url, wire.Req, header, cfg)
 	if err != nil {
 		return nil, err
 	}
@@ -264,8 +268,6 @@ func (r *RequestConn) registerLocked(c *pendingCall) {
 // write queues the request on the connection. lent reports that the connection references a large body instead of
 // copying it.
 func (r *RequestConn) write(ctx context.Context, c *pendingCall, x *Exchange, alone bool) (lent bool, err error) {
-	var id [wire.WordSize]byte
-	binary.BigEndian.PutUint32(id[:], c.id)
 	u := stream.Coalesced
 	if alone {
 		u = stream.Immediate
@@ -275,7 +277,7 @@ func (r *RequestConn) write(ctx context.Context, c *pendingCall, x *Exchange, al
 	} else {
 		r.announcing.Wait() // brief, because the first request finds the queue empty
 	}
-	end, lent, err := r.c.pipe.out.Lend(ctx, c.deadline, u, id[:], x.Head, x.Body)
+	end, lent, err := r.c.pipe.out.Lend(ctx, c.deadline, u, r.appendHeader(make([]byte, 0, stampSize+wire.WordSize), c.id), x.Head, x.Body)
 	switch {
 	case err == nil:
 	case errors.Is(err, context.DeadlineExceeded):

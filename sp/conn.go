@@ -26,6 +26,8 @@ type pipe struct {
 	out    *stream.Writer
 	peer   peerInfo
 
+	accepted time.Time // when the listener began the handshake; zero for a dialed connection
+
 	cause     atomic.Pointer[error]
 	closeOnce await.Once
 	closed    chan struct{}

@@ -8,7 +8,6 @@ import (
 	"github.com/parley-mesh/parley/internal/net/flush"
 	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/sp/internal/stream"
-	"github.com/parley-mesh/parley/sp/internal/wire"
 )
 
 // This file lets the handlers of package unicast control the connection that delivered a message.
@@ -60,21 +59,23 @@ func (inboundAPI) Detach(in *Inbound) {
 }
 
 // Later lets a Replier's handler return nil, and answer its request asynchronously. The batch is flushed soon after
-// the handler has returned. ok is false after Detach, or if the request came through a bridge.
-func (inboundAPI) Later(in *Inbound) (_ wiring.Later, _ *flush.Batch, ok bool) {
+// the handler has returned. ok is false after Detach, or if the request came through several bridges.
+func (inboundAPI) Later(in *Inbound) (later wiring.Later, _ *flush.Batch, ok bool) {
 	g := in.run
-	if g == nil || !g.leads || len(g.header) != wire.WordSize {
-		return wiring.Later{}, nil, false
+	if g == nil || !g.leads || len(g.header) > len(later.Header) {
+		return later, nil, false
 	}
 	l, size := g.link, len(in.Body)
 	l.s.total.Take(messageCost + size)
 	l.beginRequest(size)
 	l.in.Widen()
-	return wiring.Later{Conn: l, Cost: size, Header: [wire.WordSize]byte(g.header)}, &l.batch, true
+	later.Conn, later.Cost, later.HeaderSize = l, size, uint8(copy(later.Header[:], g.header))
+	return later, &l.batch, true
 }
 
 func (l *link) ReplyLater(r wiring.Later, head, body []byte, b *flush.Batch) {
-	queued, err := l.out.OfferCopy(r.Header[:], head, body)
+	l.restamp(r.Header[:r.HeaderSize])
+	queued, err := l.out.OfferCopy(r.Header[:r.HeaderSize], head, body)
 	switch {
 	case queued:
 		b.Add(l.out)
@@ -94,7 +95,7 @@ func (l *link) replyInBackground(r wiring.Later, reply []byte) {
 	r.Cost += len(reply)
 	go func() {
 		defer r.Drop()
-		l.reply(stream.Coalesced, r.Header[:], reply, nil)
+		l.reply(stream.Coalesced, r.Header[:r.HeaderSize], reply, nil)
 	}()
 }
 

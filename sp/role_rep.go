@@ -154,6 +154,7 @@ func (l *link) serve(g *reading, handle handler, body []byte) {
 	if g.leads {
 		l.batch.Flush() // queuing the reply may block
 	}
+	l.restamp(g.header)
 	l.reply(stream.Deferred, g.header, reply, g.tail)
 }
 

@@ -113,7 +113,7 @@ var (
 	ErrNotUnderstood = errors.New("the node could not read the message")      // the peer uses a different format or a smaller size limit
 	ErrPushesLost    = errors.New("pushes lost")                              // returned by Shutdown if pushes were lost with their connection or node
 	ErrForgotten     = errors.New("the node no longer remembers the outcome") // the receiver of a retry has no record of the message; see also Key
-	ErrExpired       = errors.New("its time to live has expired")             // the message expired; see TTL
+	ErrExpired       = errors.New(wiretext.Expired)                           // the message expired; see TTL
 	ErrForbidden     = errors.New(wiretext.Forbidden)                         // the peer's policy does not allow the message
 
 	// ErrReservedTopic means that the topic starts with '$'. Packages broadcast and outbox use the same error

@@ -7,6 +7,7 @@ import (
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/limit/overload"
 	"github.com/parley-mesh/parley/internal/protocol"
+	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/sp"
 	"github.com/parley-mesh/parley/unicast/internal/jobs"
@@ -29,6 +30,8 @@ type jobKey struct{}
 
 func (e *execution) Value(key any) any {
 	switch {
+	case key == (wiring.SentKey{}):
+		return e.sent
 	case key == (jobKey{}):
 		return e.job
 	case key == (wiring.JobOriginKey{}) && e.job != nil:
@@ -238,7 +241,9 @@ func (g *groups) mayStillBegin(e *execution, env *codec.Envelope, arrived time.T
 		return codec.StatusClosing, ""
 	case !g.serves(j, env.Topic):
 		return codec.StatusBusy, notAMember(j.Group)
-	case e.Err() != nil, env.Extras.TTL > 0 && time.Since(arrived) >= env.Extras.TTL:
+	case env.Extras.TTL > 0 && time.Since(arrived) >= env.Extras.TTL:
+		return codec.StatusBusy, wiretext.Expired
+	case e.Err() != nil:
 		return codec.StatusBusy, "not started before the deadline"
 	}
 	return codec.StatusOK, ""

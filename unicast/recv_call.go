@@ -6,6 +6,7 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/protocol"
+	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 	"github.com/parley-mesh/parley/sp"
 	"github.com/parley-mesh/parley/unicast/internal/once"
 	"github.com/parley-mesh/parley/unicast/internal/peer"
@@ -18,9 +19,10 @@ import (
 // An execution is a Send, Request or job that is being handled. It serves as the handler's context; see Handler.
 type execution struct {
 	callContext
-	run       once.Run // unused for a call from this node, which is never duplicated
-	lent      bool     // the memory of the reply may be reused, so it must be copied before it is cached for retries
-	isPending bool     // a Starter will supply the answer
+	sent      time.Time // when the TTL was calculated; never later than that
+	run       once.Run  // unused for a call from this node, which is never duplicated
+	lent      bool      // the memory of the reply may be reused, so it must be copied before it is cached for retries
+	isPending bool      // a Starter will supply the answer
 
 	// These fields are nil unless the execution holds what they refer to.
 	releasePermit func()
@@ -31,7 +33,7 @@ type execution struct {
 
 // newExecution returns the execution of a call that arrived at the given time.
 func (m *Messenger) newExecution(env *codec.Envelope, arrived time.Time) *execution {
-	e := new(execution)
+	e := &execution{sent: arrived}
 	e.Parent, e.run.Context = m.ctx, &e.Lazy // the context outlives the connection, because a retry may collect the result
 	e.Until, e.neverShed = arrived.Add(m.cfg.handlingTime(env.Timeout)), !isSheddable(env)
 	return e
@@ -41,7 +43,7 @@ func (m *Messenger) newExecution(env *codec.Envelope, arrived time.Time) *execut
 // ctx is canceled when the connection closes.
 func (m *Messenger) receiveCall(ctx context.Context, env *codec.Envelope, in *sp.Inbound) once.Answer {
 	conn, e := inboundConnOf(in), m.newExecution(env, inbound.ReadAt(in))
-	e.roundTrip = conn.roundTrip()
+	e.sent, e.roundTrip = inbound.SentAt(in), conn.roundTrip()
 	// Only application calls need a permit. Jobs are limited by their slots, and internal calls are exempt.
 	if peer.ClassOf(env.Topic, isJob(env)) == peer.User {
 		if err := m.acquirePermit(ctx, conn, e, env, in); err != nil {
@@ -115,6 +117,11 @@ func (m *Messenger) admitCall(e *execution, env *codec.Envelope, in *sp.Inbound)
 	if env.Extras.Key != "" && !protocol.IsReserved(env.Topic) {
 		if a, isFirst := m.claimKey(e, env, in); !isFirst {
 			return a, false
+		}
+	}
+	if env.Extras.TTL > 0 {
+		if env.Extras.TTL -= time.Since(e.sent); env.Extras.TTL <= 0 {
+			return m.reject(env, codec.StatusBusy, wiretext.Expired), false
 		}
 	}
 	if isJob(env) {

@@ -5,10 +5,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/friend"
+	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/unicast/internal/once"
 	"github.com/parley-mesh/parley/unicast/internal/peer"
@@ -89,9 +91,11 @@ func Key(k string) CallOption {
 
 // TTL sets a time to live: the message expires if its handler has not started within d of the call.
 //
-// If the message expires at the sender, or while the call is waiting for a slot of a [Limit], the call fails with
-// [ErrExpired]. If it expires in a queue at the receiver, it is dropped and counted there. Nodes do not share a clock,
-// so time in transit does not count toward the TTL. That includes any time before a busy receiver reads the message.
+// Time in transit and in the buffers of the connection counts too, and the nodes need no synchronized clocks for that.
+// The receiver errs on the early side, by about half a round trip.
+//
+// A call whose message expires fails with [ErrExpired]. An [Accepted] message that expires in the receiver's queue is
+// dropped and counted there.
 func TTL(d time.Duration) CallOption {
 	return option(func(o *callOptions) { o.ttl, o.hasTTL = d, true })
 }
@@ -138,11 +142,14 @@ func (o *callOptions) expired(now time.Time, env *codec.Envelope) bool {
 	return env.Extras.TTL <= 0
 }
 
-// markExpired adds ErrExpired to failure if the message was rejected as busy after its TTL expired. The receiver has
-// no separate status for expiry.
+// markExpired adds ErrExpired to failure if the message was rejected as busy because its TTL has expired. The receiver
+// has no separate status for expiry.
 func (o *callOptions) markExpired(failure *Error) {
-	if failure != nil && o.hasTTL && errors.Is(failure, ErrBusy) && failure.Outcome == NotDelivered && !time.Now().Before(o.expires) {
-		failure.Err = &refusal{failure.Err.Error(), errors.Join(failure.Err, ErrExpired)}
+	if failure == nil || !o.hasTTL || failure.Outcome != NotDelivered || !errors.Is(failure, ErrBusy) {
+		return
+	}
+	if text := failure.Err.Error(); !time.Now().Before(o.expires) || strings.Contains(text, wiretext.Expired) {
+		failure.Err = &refusal{text, errors.Join(failure.Err, ErrExpired)}
 	}
 }
 

@@ -63,6 +63,18 @@ type JobOrigin struct {
 	RoundTrip time.Duration // to the sender, which measured it
 }
 
+// SentKey is the context key under which a Messenger tells a handler when its call was sent.
+type SentKey struct{}
+
+// SentAt returns the time, on this node's clock, from which the time to live of a handler's message counts. For a
+// context that is not a handler's, it returns the current time.
+func SentAt(ctx context.Context) time.Time {
+	if sent, ok := ctx.Value(SentKey{}).(time.Time); ok {
+		return sent
+	}
+	return time.Now()
+}
+
 // JobOriginKey is the context key under which a Messenger describes a job to its handler.
 type JobOriginKey struct{}
 

@@ -1,16 +1,10 @@
 package wiring
 
-import (
-	"context"
-	"time"
-)
+import "context"
 
 // JobSlot is the handler slot that a Messenger holds for a stored job. It lets the inbox release the slot early, while
 // the job's commit is still in progress. It is safe for concurrent use.
 type JobSlot interface {
-	// Waited returns how long the job has waited for the slot at this node.
-	Waited() time.Duration
-
 	// Free gives the slot to the next job, even though this job has not been answered yet.
 	Free()
 }

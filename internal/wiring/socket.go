@@ -36,8 +36,9 @@ type Later struct {
 		ReplyLater(r Later, head, body []byte, b *flush.Batch)
 		DropLater(r Later)
 	}
-	Cost   int
-	Header [4]byte
+	Cost       int
+	Header     [12]byte
+	HeaderSize uint8
 }
 
 // Reply queues head and body as the reply, which is sent when b is flushed. It never blocks and retains

@@ -11,6 +11,7 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/outbox/internal/delivery"
 	"github.com/parley-mesh/parley/outbox/internal/store"
 	"github.com/parley-mesh/parley/unicast"
@@ -24,7 +25,7 @@ func (b *Inbox) Accept(ctx context.Context, from string, body []byte) ([]byte, e
 		b.count(&b.stats.Malformed, 1)
 		return nil, &refusal{codec.StatusMalformed, err}
 	}
-	key, arrived := watermarkKey(from, batch.Stream), time.Now()
+	key, arrived, sent := watermarkKey(from, batch.Stream), time.Now(), wiring.SentAt(ctx)
 	active, unreported := b.runs.find(key)
 	if active == nil && unreported == nil && b.runs.isClosed() {
 		return nil, &refusal{codec.StatusClosing, store.ErrClosed}
@@ -40,7 +41,7 @@ func (b *Inbox) Accept(ctx context.Context, from string, body []byte) ([]byte, e
 		}
 		// After waiting for a handler, only collect its result. The batch's other messages may have been removed in
 		// the meantime.
-		j := &op{from: from, batch: batch, size: len(body) + store.RecordOverhead, arrived: arrived, collecting: active != nil}
+		j := &op{from: from, batch: batch, size: len(body) + store.RecordOverhead, arrived: arrived, sent: sent, collecting: active != nil}
 		active, err = b.runBatch(ctx, key, j)
 		switch {
 		case err != nil:
@@ -215,7 +216,7 @@ func (g *sharedCommit) item(j *op, m *watermark, seq uint64, it *codec.OutboxIte
 		g.tally[&in.stats.Duplicates]++
 		return true
 	}
-	if it.TTL > 0 && time.Since(j.arrived) >= it.TTL {
+	if it.TTL > 0 && time.Since(j.sent) >= it.TTL {
 		g.tally[&in.stats.Expired]++
 		m.skip(seq)
 		return true
@@ -237,7 +238,7 @@ func (g *sharedCommit) item(j *op, m *watermark, seq uint64, it *codec.OutboxIte
 // background.
 func (g *sharedCommit) handle(j *op, seq uint64, it *codec.OutboxItem) (handled bool) {
 	b := g.inbox
-	r := &run{key: watermarkKey(j.from, j.batch.Stream), from: j.from, topic: it.Topic, seq: seq, expires: expiryOf(it, j.arrived), maxOutput: it.MaxOutput}
+	r := &run{key: watermarkKey(j.from, j.batch.Stream), from: j.from, topic: it.Topic, seq: seq, expires: expiryOf(it, j.sent), maxOutput: it.MaxOutput}
 	if _, last := b.runs.find(r.key); last != nil && last.seq == seq && last.result != resultHandled {
 		j.setVerdict(last.result) // report the result of a run that outlived its request
 		return false

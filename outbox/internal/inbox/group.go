@@ -244,10 +244,7 @@ func (m *groupMember) noteEvictionLocked(sender string) {
 // handle runs the handler, and commits its writes together with the receipt. busy is true if the handler turned out
 // to have no free slot for the message.
 func (m *groupMember) handle(call context.Context, src source, j *codec.OutboxJob) (result codec.OutboxResult, busy bool) {
-	arrived, from, it := time.Now(), src.sender, j.Item
-	if slot := wiring.JobSlotOf(call); slot != nil {
-		arrived = arrived.Add(-slot.Waited())
-	}
+	sent, from, it := wiring.SentAt(call), src.sender, j.Item
 	switch found, err := m.hasReceipt(from, j.ID); {
 	case err != nil:
 		return codec.OutboxResult{State: codec.AttemptNotBegun, Text: err.Error()}, false
@@ -256,12 +253,12 @@ func (m *groupMember) handle(call context.Context, src source, j *codec.OutboxJo
 		return codec.OutboxResult{State: codec.AttemptPending}, false
 	}
 	tx := m.deferredTx()
-	r := &run{key: receiptKey(from, j.ID), from: src.peer, topic: it.Topic, seq: j.Seq, job: &attemptKey{from, j.Attempt}, expires: expiryOf(it, arrived)}
+	r := &run{key: receiptKey(from, j.ID), from: src.peer, topic: it.Topic, seq: j.Seq, job: &attemptKey{from, j.Attempt}, expires: expiryOf(it, sent)}
 	var err error
 	switch {
 	case !m.cfg.Concurrent && !tx.usable(): // usable blocks until the worker is available
 		err = errInboxClosing
-	case it.TTL > 0 && time.Since(arrived) >= it.TTL:
+	case it.TTL > 0 && time.Since(sent) >= it.TTL:
 		m.count(&m.stats.Expired, 1)
 		err = errExpired
 	default:

@@ -66,9 +66,9 @@ func TestWaitForASlotCountsTowardTheTTL(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r, group, job := newReceiver(t, journal, Config{}), groupContext(t), newJob(1, "a")
 		job.Item.TTL = time.Second
-		wantRejection(t, r.dispatch(wiring.WithJobSlot(group, &fakeSlot{waited: time.Second}), job), codec.StatusNoHandler)
+		wantRejection(t, r.dispatch(context.WithValue(group, wiring.SentKey{}, time.Now().Add(-time.Second)), job), codec.StatusNoHandler)
 		wantEqual(t, "expired", r.Stats().Expired, 1)
-		wantState(t, r.dispatch(wiring.WithJobSlot(group, &fakeSlot{waited: time.Second - 1}), job), codec.AttemptHandled)
+		wantState(t, r.dispatch(context.WithValue(group, wiring.SentKey{}, time.Now().Add(-time.Second+1)), job), codec.AttemptHandled)
 	})
 }
 

@@ -12,13 +12,9 @@ import (
 	"github.com/parley-mesh/parley/internal/wiring"
 )
 
-type fakeSlot struct {
-	waited time.Duration
-	freed  atomic.Bool
-}
+type fakeSlot struct{ freed atomic.Bool }
 
-func (s *fakeSlot) Waited() time.Duration { return s.waited }
-func (s *fakeSlot) Free()                 { s.freed.Store(true) }
+func (s *fakeSlot) Free() { s.freed.Store(true) }
 
 func TestAcknowledgmentDeletesTheReceiptAndTheResult(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

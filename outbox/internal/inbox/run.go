@@ -68,11 +68,11 @@ var (
 	errTooManyRuns  = fmt.Errorf("the handler is running for %d other senders", maxDirectRuns)
 )
 
-func expiryOf(it *codec.OutboxItem, arrived time.Time) time.Time {
+func expiryOf(it *codec.OutboxItem, sent time.Time) time.Time {
 	if it.TTL <= 0 {
 		return time.Time{}
 	}
-	return arrived.Add(it.TTL)
+	return sent.Add(it.TTL)
 }
 
 // beginRun registers r and gives it a context with the values of parent. If it succeeds, the caller must call

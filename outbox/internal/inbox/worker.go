@@ -34,6 +34,7 @@ type op struct {
 	batch   codec.OutboxBatch
 	size    int
 	arrived time.Time
+	sent    time.Time       // from when the items' times to live count
 	update  func(*Tx) error // nil for a batch
 
 	// The worker sets these fields for a streamed batch that stays in the queue.
