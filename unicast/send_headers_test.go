@@ -3,6 +3,7 @@ package unicast_test
 import (
 	"context"
 	"errors"
+	"strings"
 	"testing"
 
 	"github.com/parley-mesh/parley/codec"
@@ -56,6 +57,30 @@ func TestHeadersOnEveryKind(t *testing.T) {
 					t.Errorf("%s at %s: got headers %v, want %v", got.Topic, node, got.Headers, want)
 				}
 			}
+		}
+	})
+}
+
+// An outdatedPeer is a directory in which node2 accepts only small headers.
+type outdatedPeer struct{ *directory }
+
+func (outdatedPeer) IsOutdated(node string) bool { return node == "node2" }
+
+func TestOutdatedNodeGetsNoLargeHeaders(t *testing.T) {
+	simulated(t, func(t *testing.T) {
+		w, came := newWorld(), make(chan unicast.Message, 5)
+		w.listen(t, "node2", everyKind(came), unicast.Config{})
+		m := listen(t, outdatedPeer{w.node("node1")}, noListener, unicast.Config{})
+		large, _ := codec.NewHeaders("token", strings.Repeat("t", 2000))
+		ctx := unicast.WithHeaders(within(t), large)
+		_, streamErr := m.Stream(ctx, "node2", "stream")
+		for _, err := range []error{streamErr, m.Send(ctx, "node2", "send", nil), m.Push(ctx, "node2", "push", nil)} {
+			if e := wantFailure(t, err, unicast.NotDelivered, unicast.ErrNotUnderstood); !strings.Contains(e.Error(), "upgrade node2") {
+				t.Errorf("the error does not name the node to upgrade: %v", e)
+			}
+		}
+		if len(came) > 0 {
+			t.Errorf("%d messages arrived, want none", len(came))
 		}
 	})
 }
