@@ -3,11 +3,13 @@ package runner
 import (
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"strconv"
 	"strings"
 
 	"github.com/parley-mesh/parley/cmd/internal/handler/shell"
+	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
@@ -47,6 +49,9 @@ type jobStopError struct {
 }
 
 func (s *spawner) run(ctx context.Context, m job) (reply []byte, err error) {
+	if err := checkHeaderVariables(m.Headers); err != nil {
+		return nil, err
+	}
 	ctx, stop := context.WithCancelCause(ctx)
 	defer stop(nil)
 	defer context.AfterFunc(m.sender, func() { stop(errNobodyWaits) })()
@@ -90,6 +95,23 @@ func (s *spawner) run(ctx context.Context, m job) (reply []byte, err error) {
 
 var variableName = strings.NewReplacer("-", "_", ".", "_")
 
+func headerVariable(name string) string {
+	return "PARLEY_HEADER_" + variableName.Replace(strings.ToUpper(name))
+}
+
+// checkHeaderVariables returns an error if one header would overwrite the variable of another.
+func checkHeaderVariables(h codec.Headers) error {
+	names := make(map[string]string)
+	for name := range h.All() {
+		variable := headerVariable(name)
+		if other, taken := names[variable]; taken {
+			return fmt.Errorf("the command was not run, because the headers %s and %s would both set %s; rename one of them", other, name, variable)
+		}
+		names[variable] = name
+	}
+	return nil
+}
+
 func variables(m api.Message) []string {
 	proven := ""
 	if m.Proven {
@@ -105,7 +127,7 @@ func variables(m api.Message) []string {
 		"PARLEY_JOB_ID=" + m.JobID, "PARLEY_ATTEMPT=" + attempt,
 	}
 	for name, value := range m.Headers.All() {
-		env = append(env, "PARLEY_HEADER_"+variableName.Replace(strings.ToUpper(name))+"="+value)
+		env = append(env, headerVariable(name)+"="+value)
 	}
 	return env
 }
