@@ -34,21 +34,6 @@ func BenchmarkEnvelopeAppendHead(b *testing.B) {
 	}
 }
 
-func BenchmarkParser(b *testing.B) {
-	e := benchEnvelope(64)
-	buf, err := e.Append(nil)
-	if err != nil {
-		b.Fatal(err)
-	}
-	p := NewParser()
-	b.ReportAllocs()
-	for b.Loop() {
-		if err := p.Envelope(&e, buf, MaxBody); err != nil {
-			b.Fatal(err)
-		}
-	}
-}
-
 func BenchmarkParseEnvelope(b *testing.B) {
 	for _, size := range []int{64, 1 << 10, 64 << 10} {
 		b.Run(fmt.Sprint(size), func(b *testing.B) {

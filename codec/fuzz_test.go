@@ -34,16 +34,9 @@ func FuzzParseEnvelope(f *testing.F) {
 	}
 	fuzzing.Add(f, []byte("hello"))
 	fuzzing.Add(f, []byte{envelopeMagic, Version + 1})
-	parser := NewParser()
 	f.Fuzz(func(t *testing.T, b []byte) {
 		fuzzing.Allocs(t, len(b), func() { _, _ = ParseEnvelope(b, fuzzBodyLimit) })
 		e, err := ParseEnvelope(b, fuzzBodyLimit)
-		for range 2 { // the second call may hit the Parser's cache
-			got, gotErr := parse(parser, b, fuzzBodyLimit)
-			if !reflect.DeepEqual(got, e) || !reflect.DeepEqual(gotErr, err) {
-				t.Errorf("Parser.Envelope returned %+v, %v; ParseEnvelope returned %+v, %v", got, gotErr, e, err)
-			}
-		}
 		if err != nil {
 			wantTyped(t, err)
 			return

@@ -16,7 +16,7 @@ func FuzzInboundConn(f *testing.F) {
 	for _, second := range []string{"S\x03body", "S\x02", "S\x03a body that is too large"} {
 		fuzzing.Add(f, codec.Definition{Index: 3, Envelope: b}.Append(nil), []byte(second))
 	}
-	m := &Messenger{parser: codec.NewParser(), cfg: Config{MaxMessage: 8}}
+	m := &Messenger{cfg: Config{MaxMessage: 8}}
 	f.Fuzz(func(t *testing.T, first, second []byte) {
 		var conn inboundConn
 		var env codec.Envelope

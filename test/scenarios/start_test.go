@@ -37,13 +37,13 @@ func (c completion) Complete(_ []byte, _ string, err error, _ *flush.Batch) { c 
 func TestStartBetweenNodes(t *testing.T) {
 	pass := func(ctx context.Context, _ *parley.Call, next func(context.Context) error) error { return next(ctx) }
 	for _, row := range []struct {
-		name         string
-		intercept    parley.Interceptor
-		leaf, cut    bool
-		begins, fast bool // whether Start accepts the call, and whether the Starter receives it
+		name      string
+		intercept parley.Interceptor
+		leaf, cut bool
+		begins    bool // whether Start accepts a call by name
 	}{
-		{name: "members", begins: true, fast: true},
-		{name: "to a leaf", leaf: true, begins: true, fast: true},
+		{name: "members", begins: true},
+		{name: "to a leaf", leaf: true, begins: true},
 		{name: "with an interceptor", intercept: pass},
 		{name: "through a relay", cut: true},
 	} {
@@ -65,8 +65,8 @@ func TestStartBetweenNodes(t *testing.T) {
 					if begins {
 						must(t, <-result)
 					}
-					if fast := h.started.Load() > before; fast != row.fast || to == "w1" && begins != row.begins {
-						t.Errorf("to %s: Start returned %v and the Starter ran = %v, want %v and %v", to, begins, fast, row.begins, row.fast)
+					if fast := h.started.Load() > before; fast != begins || to == "w1" && begins != row.begins {
+						t.Errorf("to %s: Start returned %v and the Starter ran = %v, want %v for both", to, begins, fast, row.begins)
 					}
 				}
 			})
