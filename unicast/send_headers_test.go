@@ -5,9 +5,12 @@ import (
 	"errors"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
+	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -79,8 +82,22 @@ func TestOutdatedNodeGetsNoLargeHeaders(t *testing.T) {
 				t.Errorf("the error does not name the node to upgrade: %v", e)
 			}
 		}
+		if friend.Of(m).Start(unicast.WithHeaders(t.Context(), large), new(wiring.Call), codec.KindSend, "node2", "send", nil, time.Minute, wiring.CallOptions{}, nil, nil) {
+			t.Error("Start accepted the call, want it left to Send")
+		}
 		if len(came) > 0 {
 			t.Errorf("%d messages arrived, want none", len(came))
 		}
+	})
+}
+
+func TestRejectedHeaderFailsACallToTheSameNode(t *testing.T) {
+	simulated(t, func(t *testing.T) {
+		m := newWorld().listen(t, "node1", echo, unicast.Config{})
+		var h codec.Headers
+		h.Set("token", strings.Repeat("t", codec.MaxHeaderBytes))
+		ctx := unicast.WithHeaders(within(t), h)
+		wantFailure(t, m.Send(ctx, "node1", "t", nil), unicast.NotDelivered)
+		wantFailure(t, m.Push(ctx, "node1", "t", nil), unicast.NotDelivered)
 	})
 }

@@ -1,7 +1,6 @@
 package unicast
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -9,7 +8,6 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/unicast/internal/once"
@@ -184,12 +182,9 @@ func WithHeaders(ctx context.Context, h codec.Headers) context.Context {
 	return codec.WithHeaders(ctx, h)
 }
 
-// checkHeaders returns an error if env cannot be sent with its headers.
+// checkHeaders returns an error if the receiver of env is too old to accept its headers.
 func (m *Messenger) checkHeaders(env *codec.Envelope) error {
-	if env.Headers.IsZero() {
-		return nil
-	}
-	if err := cmp.Or(friend.Copy(env.Headers).Rejected, wiring.CheckHeadersFor(m.deps.versions, env.To, env.Headers)); err != nil {
+	if err := wiring.CheckHeadersFor(m.deps.versions, env.To, env.Headers); err != nil {
 		return &refusal{err.Error(), ErrNotUnderstood}
 	}
 	return nil
