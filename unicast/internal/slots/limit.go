@@ -43,6 +43,7 @@ type limit struct {
 	round   round
 	plateau sample // the quickest call of the first late round with the present delay; zero if calls are not late
 
+	lateAt     time.Time // when a late call was last answered
 	promptSent time.Time // when the latest prompt call was sent
 	answers    int       // total; may wrap around
 	timeouts   int       // calls that have timed out with no answer since they were sent
@@ -143,6 +144,9 @@ func (l *limit) recordAnswer(s *sample) {
 		l.promptSent = s.sent
 		l.forgetNormal()
 	}
+	if isPrompt && s.served > 2*noiseCalls {
+		l.former = 0 // many calls take no longer than one, so other senders do not cause the delay
+	}
 	if isPrompt && !l.applies() {
 		// Nearly all calls end here: there is no backlog, and so no need to measure the rate.
 		l.round.quickest.took, l.plateau.took = 0, 0
@@ -152,19 +156,21 @@ func (l *limit) recordAnswer(s *sample) {
 }
 
 func (l *limit) measureRate(s *sample, isPrompt bool) {
-	rate := float64(s.served) / s.took.Seconds()
+	rate, now := float64(s.served)/s.took.Seconds(), s.end()
 	switch {
 	case s.took > l.lateAfter(s.timeout):
 		// Admit at least one call fewer. Otherwise rounding could hold the limit at a value that is too low for a
 		// handler that has become slower, and finishRound would never see the difference in load.
 		rate = float64(s.served-1) / s.took.Seconds()
-	case isPrompt:
+		l.lateAt = now
+	case isPrompt && now.Sub(l.lateAt) > 2*s.timeout:
 		// Without a queue, the rate reflects the callers and not the receiver, so let the calls in flight double.
+		// Soon after a late call, the receiver is probably near its capacity, and that would overshoot.
 		rate = max(rate, 2*float64(s.inFlight)/l.lateAfter(s.timeout).Seconds())
 	}
 	l.rate = max(l.rate, rate)
 
-	r, now := &l.round, s.end()
+	r := &l.round
 	r.rate = max(r.rate, rate)
 	if r.quickest.took == 0 || s.took < r.quickest.took {
 		r.quickest = *s
