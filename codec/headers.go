@@ -64,12 +64,14 @@ func NewHeaders(pairs ...string) (Headers, error) {
 	if size > MaxHeaderBytes {
 		return Headers{}, &LimitError{What: "headers", Size: size, Limit: MaxHeaderBytes}
 	}
-	b := make([]byte, 0, 3*len(sorted)+size)
+	var b strings.Builder
+	b.Grow(3*len(sorted) + size)
 	for _, h := range sorted {
-		b = binary.BigEndian.AppendUint16(append(b, byte(len(h.name))), uint16(len(h.value)))
-		b = append(append(b, h.name...), h.value...)
+		b.Write([]byte{byte(len(h.name)), byte(len(h.value) >> 8), byte(len(h.value))})
+		b.WriteString(h.name)
+		b.WriteString(h.value)
 	}
-	return Headers{entries: string(b)}, nil
+	return Headers{entries: b.String()}, nil
 }
 
 type header struct{ name, value string }
@@ -87,7 +89,7 @@ func validHeader(name, value string) error {
 	}
 	err := validText("the value of header", value, len(value), func(c rune) bool { return !unicode.IsControl(c) },
 		"UTF-8 without control characters")
-	if invalid, ok := errors.AsType[*NameError](err); ok {
+	if invalid, ok := err.(*NameError); ok {
 		invalid.Value = name
 	}
 	return err

@@ -117,7 +117,6 @@ func (g *groups) admit(e *execution, env *codec.Envelope, in *sp.Inbound) (_ onc
 		}
 	}
 	if job.slots != nil {
-		job.arrived = time.Now()
 		if s, text := g.takeSlot(e, job.slots, env, in); s != codec.StatusOK {
 			job.count.rejected.Add(1)
 			return m.reject(env, s, text), false

@@ -98,13 +98,11 @@ func (s *Slots) unwrap() *jobs.Slots {
 }
 
 type heldSlot struct {
-	slots          *jobs.Slots // nil if there is no limit
-	count          *groupCounters
-	arrived, begun time.Time
-	released       atomic.Bool
+	slots    *jobs.Slots // nil if there is no limit
+	count    *groupCounters
+	begun    time.Time
+	released atomic.Bool
 }
-
-func (h *heldSlot) Waited() time.Duration { return h.begun.Sub(h.arrived) }
 
 func (h *heldSlot) Free() { h.release(max(time.Since(h.begun), time.Microsecond)) }
 
