@@ -147,7 +147,15 @@ func (r *RequestConn) read() {
 	}
 }
 
-// readBatch delivers all replies from one read. It then flushes, in one write, the requests that the woken callers have
+// A batch of replies wakes at most a third of the waiting callers, or minBatch if that is more. The peer then handles
+// their next requests while this process handles the remaining replies. In one batch, all requests would travel
+// together, and each process would be idle for half of the time.
+const (
+	batchesInFlight = 3
+	minBatch        = 20
+)
+
+// readBatch delivers replies from one read. It then flushes, in one write, the requests that the woken callers have
 // queued.
 func (r *RequestConn) readBatch() error {
 	in, out := r.c.pipe.in, r.c.pipe.out
@@ -160,15 +168,16 @@ func (r *RequestConn) readBatch() error {
 		return err
 	}
 	out.Collecting.Store(true)
-	for err = r.deliver(frame, own, r.chain.enabled); err == nil && in.Ready(); {
+	r.woken = 0
+	limit := max(r.InFlight()/batchesInFlight, minBatch)
+	for err = r.deliver(frame, own); err == nil && in.Ready() && r.woken < limit; {
 		if frame, own, err = in.Next(); err == nil {
-			err = r.deliver(frame, own, r.chain.enabled)
+			err = r.deliver(frame, own)
 		}
 	}
 	r.batch.Flush()
-	if r.answeredCaller {
-		r.answeredCaller = false
-		r.chain.run()
+	if r.woken > 0 {
+		runtime.Gosched()
 	}
 	out.Collecting.Store(false)
 	out.Flush()
@@ -195,17 +204,17 @@ func (r *RequestConn) readOne() error {
 	if err != nil {
 		return err
 	}
-	err = r.deliver(frame, own, false)
+	err = r.deliver(frame, own)
 	r.batch.Flush()
 	return err
 }
 
-func (r *RequestConn) deliver(frame []byte, own, chained bool) error {
+func (r *RequestConn) deliver(frame []byte, own bool) error {
 	frame = r.cutStamp(frame)
 	if len(frame) < wire.WordSize || frame[0]&wire.IDBit == 0 {
 		return r.handleNotice(frame)
 	}
-	if r.complete(binary.BigEndian.Uint32(frame), frame[wire.WordSize:], own, chained) {
+	if r.complete(binary.BigEndian.Uint32(frame), frame[wire.WordSize:], own) {
 		r.c.pipe.in.Keep()
 	}
 	return nil
@@ -213,7 +222,7 @@ func (r *RequestConn) deliver(frame []byte, own, chained bool) error {
 
 // complete finishes the call with the given ID. A reply to an abandoned or already answered call is counted and
 // dropped. own means that the call may retain reply without copying it, and kept reports whether it did.
-func (r *RequestConn) complete(id uint32, reply []byte, own, chained bool) (kept bool) {
+func (r *RequestConn) complete(id uint32, reply []byte, own bool) (kept bool) {
 	r.mu.Lock()
 	c := r.calls[id&uint32(len(r.calls)-1)]
 	if c == nil || c.id != id {
@@ -228,66 +237,14 @@ func (r *RequestConn) complete(id uint32, reply []byte, own, chained bool) (kept
 		c.begun.replied(reply)
 		return false
 	}
-	r.answeredCaller = true
+	r.woken++
 	if kept = own && cap(c.reply) == 0; kept {
 		c.reply = reply
 	} else {
 		c.reply = append(c.reply, reply...)
 	}
-	if chained && !own && !c.unattended && c.endOffset.Load() != 0 { // a caller that is still writing would block the chain
-		r.chain.add(c)
-	} else {
-		r.finish(c, nil)
-	}
+	r.finish(c, nil)
 	return kept
-}
-
-// Callers whose replies arrived together wake each other in a chain, so that they stay on one CPU and their next
-// requests go out in one write. On two CPUs, this increases throughput by a factor of 1.3 to 1.5. The chain is disabled
-// on more CPUs, where it has not been measured.
-const (
-	chainCPUs = 2
-	chainTime = 20 * time.Millisecond // how long the reader waits for the chain if callers are slow
-)
-
-// wakeChain is the list of answered calls that are waiting to be woken. Only the goroutine that reads replies uses
-// it.
-type wakeChain struct {
-	enabled     bool
-	first, last *pendingCall
-	end         *pendingCall // a sentinel that wakes the reading goroutine
-	timer       *time.Timer
-}
-
-func (w *wakeChain) add(c *pendingCall) {
-	if w.first == nil {
-		w.first = c
-	} else {
-		w.last.next = c
-	}
-	w.last = c
-}
-
-// run wakes the answered callers and waits for the chain to finish. By then, most of them have queued their next
-// request.
-func (w *wakeChain) run() {
-	if w.first == nil {
-		runtime.Gosched()
-		return
-	}
-	if w.end == nil {
-		w.end, w.timer = &pendingCall{done: make(chan struct{}, 1)}, time.NewTimer(chainTime)
-	}
-	w.timer.Reset(chainTime)
-	w.add(w.end)
-	w.first.done <- struct{}{}
-	w.first, w.last = nil, nil
-	select {
-	case <-w.end.done:
-		w.timer.Stop()
-	case <-w.timer.C:
-		w.end = nil // do not reuse the sentinel, because the chain will still signal it
-	}
 }
 
 var errUnacknowledged = fmt.Errorf("%w: TCP got no acknowledgement for the request", ErrConnectionLost)

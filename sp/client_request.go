@@ -7,7 +7,6 @@ import (
 	"math"
 	"math/rand/v2"
 	"net"
-	"runtime"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -45,9 +44,8 @@ type RequestConn struct {
 
 	admitted, rejected atomic.Bool // whether the listener has admitted or rejected the connection; see Early
 
-	answeredCaller bool // wakeChain.run is due, because a reply was delivered; used only by the reading goroutine
+	woken int // callers that the current batch of replies has woken; used only by the reading goroutine
 
-	chain      wakeChain
 	readToken  chan struct{} // tells the background reader to start reading
 	callerRead atomic.Bool   // a caller has read since the idle timer last fired
 	idle       *time.Timer
@@ -89,7 +87,6 @@ type pendingCall struct {
 	reply           []byte
 	err             error
 	done            chan struct{} // signaled when reply and err are set
-	next            *pendingCall  // the next call to wake; see wakeChain
 	begun           *asyncRequest // set for a call made with Begin, which does not use done
 }
 
@@ -119,7 +116,6 @@ func newRequestConn(c *client) *RequestConn {
 	}
 	friend.Own(&r.requestFriend).r = r
 	r.idleCalls.New = func() any { return &pendingCall{done: make(chan struct{}, 1)} }
-	r.chain.enabled = runtime.GOMAXPROCS(0) <= chainCPUs
 	r.idle = time.AfterFunc(time.Hour, r.checkIdle)
 	r.idle.Stop()
 	r.readToken <- struct{}{}
@@ -320,10 +316,7 @@ func (r *RequestConn) await(ctx context.Context, c *pendingCall, alone bool) err
 }
 
 func (r *RequestConn) putBack(c *pendingCall) {
-	if c.next != nil {
-		c.next.done <- struct{}{}
-	}
-	c.reply, c.err, c.next = nil, nil, nil
+	c.reply, c.err = nil, nil
 	r.idleCalls.Put(c)
 }
 

@@ -90,8 +90,7 @@ type Admission struct {
 	// Granted is closed when the job gets its slot. It is nil if the job got a slot immediately.
 	Granted chan struct{}
 
-	Quick bool // the handler is known to take microseconds
-	Late  bool // the job arrived after its reservation had lapsed
+	Late bool // the job arrived after its reservation had lapsed
 }
 
 // Admit gives a job a slot or queues it for one, and returns false if the member is busy. position is the job's
@@ -127,7 +126,6 @@ func (s *Slots) admitLocked(id TicketID, position uint8, rtt time.Duration) (a A
 	w := s.newWaiterLocked(id.From, h, position, rtt)
 	defer s.beginAdmittedLocked() // later jobs may have been waiting for this one to arrive
 	if s.freeLocked() > 0 && (position == 0 || s.isNextLocked(&w, h)) {
-		a.Quick = s.quickerThanLocked(minRTT)
 		s.running++
 		s.lastBegun = time.Now()
 		return a, true
