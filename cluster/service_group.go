@@ -74,7 +74,11 @@ func groupName(group string) (string, error) {
 
 // InGroup reports whether this node has entered the group or, for a tag group, has the tag.
 func (n *Node) InGroup(group string) bool {
-	return claimsGroup(n.record(n.key), group)
+	r := n.record(n.key)
+	if service := groupService(group); service != "" {
+		return r.Advertised(service) != "" // every job asks this, and the node's own host needs no check
+	}
+	return claimsGroup(r, group)
 }
 
 // mayEnter reports whether the policy allows r in group. It may verify a certificate, so call it without n.mu.
