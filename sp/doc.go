@@ -81,10 +81,9 @@
 //
 // # Receiving
 //
-// A Puller's handler always runs on the goroutine that reads the connection, and a Replier's handler does so as long as
-// it is fast. Small messages therefore need no goroutine handoff or allocation, and a slow handler delays only its own
-// peer. The body is valid until the handler returns; call [Inbound.Take] to retain it. A panic in a handler is
-// recovered, logged and counted.
+// A Puller's handler runs on the goroutine that reads the connection, so a slow one delays only its own peer. A Replier's
+// handlers run concurrently, and one that waits delays no other request. The body is valid until the handler returns;
+// call [Inbound.Take] to retain it. A panic in a handler is recovered, logged and counted.
 //
 // The other receiving roles have a Recv method. Incoming messages are buffered up to Config.QueueBytes per connection
 // and Config.TotalBytes in total. At either limit, the socket stops reading the connection, which applies backpressure.

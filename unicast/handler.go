@@ -41,9 +41,9 @@ type Message struct {
 //
 // # Concurrency and ordering
 //
-//   - Sends and requests are handled concurrently, up to Config.InFlight per connection. A peer uses one
-//     connection, plus a second for large messages. Handlers started by a broken connection keep running
-//     alongside those of its replacement.
+//   - Sends and requests are handled concurrently, up to Config.InFlight per connection, and a handler that
+//     waits delays no other. A peer uses one connection, plus a second for large messages. Handlers started by
+//     a broken connection keep running alongside those of its replacement.
 //   - Pushes from one sender are handled one at a time and in order, even across connections. A push that
 //     arrives too late to preserve the order is dropped and counted.
 //   - [Accepted] messages from one sender are handled one at a time and in order.
