@@ -24,6 +24,11 @@ type carrier interface {
 	Close()
 }
 
+// A linkAwaiter is a carrier that can wait for its connection before Send. The Pipeline of a Messenger is one.
+type linkAwaiter interface {
+	AwaitLink(ctx context.Context, size int)
+}
+
 func (o *Outbox) openCarrier(q *queue) (carrier, error) {
 	if o.mail == nil {
 		return &plainCarrier{sender: o.sender, q: q}, nil

@@ -8,6 +8,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/parley-mesh/parley/codec"
 )
 
 func TestBatchSizeAdaptsToHandlerSpeed(t *testing.T) {
@@ -62,6 +64,34 @@ func TestBlockedQueueReportsReason(t *testing.T) {
 		wantEffects(t, b, "good")
 		if strings.Count(log.String(), "id=node2/1 waiting=2") != 1 {
 			t.Errorf("want one warning: %s", &log)
+		}
+	})
+}
+
+// An outdatedPeers is a directory whose nodes accept only small headers.
+type outdatedPeers struct{ fakeNode }
+
+func (outdatedPeers) IsOutdated(string) bool { return true }
+
+func TestMessageThatAwaitsAnUpgradeReportsReason(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		w := newNetwork()
+		sender := w.node("node1")
+		o, err := Open(t.TempDir(), sender, outdatedPeers{sender}, Config{noSync: true, Logger: silent})
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer o.Close()
+		large, _ := codec.NewHeaders("token", strings.Repeat("t", 2000))
+		if _, err := o.Put(codec.WithHeaders(t.Context(), large), "node2", "topic", nil, Options{}); err != nil {
+			t.Fatal(err)
+		}
+		w.node("node2").inbox(t, "", journal)
+		time.Sleep(time.Minute)
+		all, err := o.List("", ID{}, 10)
+		if err != nil || len(all) != 1 || !strings.HasPrefix(all[0].Text, "the headers are 2005 bytes") {
+			t.Errorf("List = %+v, %v, want one entry whose reason begins with the headers", all, err)
 		}
 	})
 }
