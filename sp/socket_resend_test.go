@@ -67,6 +67,57 @@ func TestPusherKeepsMessagesWhileEveryConnectionBreaks(t *testing.T) {
 	}
 }
 
+func TestPusherKeepsMessagesWhileConnectionsBreakIrregularly(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		url, conns := listenNonReading(t)
+		p := openPusher(t, generous)
+		must(t, p.Dial(url))
+		must(t, p.Send(within(t, soon), make([]byte, oversized)))
+		for _, lifetime := range []time.Duration{100 * time.Millisecond, 100 * time.Millisecond, time.Second, 4 * time.Second} {
+			c := <-conns
+			time.Sleep(lifetime)
+			_ = c.Close()
+		}
+		c := <-conns
+		defer c.Close()
+		if lost := p.Stats().SendLost; lost > 0 {
+			t.Errorf("%d messages were dropped, want none", lost)
+		}
+	})
+}
+
+func TestPusherForgetsOldBreaks(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		url, conns := listenNonReading(t)
+		p := openPusher(t, generous)
+		must(t, p.Dial(url))
+		must(t, p.Send(within(t, soon), make([]byte, oversized)))
+		for range 2 {
+			c := <-conns
+			time.Sleep(4 * time.Second)
+			_ = c.Close()
+		}
+		c := <-conns
+		defer c.Close()
+		time.Sleep(30 * time.Second)
+		if body, err := c.recv(); len(body) != oversized {
+			t.Fatalf("got %d bytes and %v, want the message", len(body), err)
+		}
+		time.Sleep(time.Hour)
+
+		came := make(chan time.Time, 2)
+		must(t, p.Dial(newPuller(t, func(context.Context, sp.Inbound) { came <- time.Now() }, sp.Config{}).URL()))
+		time.Sleep(100 * time.Millisecond)
+		sent := time.Now()
+		for range 2 { // one for each connection
+			must(t, p.Send(within(t, soon), []byte("later")))
+		}
+		if took := (<-came).Sub(sent); took > 100*time.Millisecond {
+			t.Errorf("a new Puller got its first message after %v, want at once", took)
+		}
+	})
+}
+
 func TestPairDropsAMessageThatEndsEveryConnection(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		strict, sender := opened(t, sp.NewPair, sp.Config{}), opened(t, sp.NewPair, generous)

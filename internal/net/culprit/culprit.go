@@ -21,6 +21,13 @@ const (
 	minIdle    = 500 * time.Millisecond
 	idleFactor = 4               // the idle time, relative to how long the last connection survived
 	maxDelay   = 5 * time.Second // a connection that survives longer has not rejected the message
+
+	// Rejecting a message takes about the same time on every connection. One that survives maxGrowth times as long as
+	// the last one, and longer than maxJitter, has closed for another reason.
+	maxGrowth = 2
+	maxJitter = minIdle / 2
+
+	forgetAfter = time.Minute // how long after the last failure new connections are affected by it
 )
 
 // A Detector observes the connections that resend one queue of messages. The zero value is ready for use. It is not
@@ -28,6 +35,7 @@ const (
 type Detector struct {
 	failures int
 	survived time.Duration
+	failedAt time.Time
 }
 
 // A Trial is one connection.
@@ -39,6 +47,9 @@ type Trial struct {
 // Begin starts the trial of a new connection.
 func (d *Detector) Begin() Trial {
 	t := Trial{began: time.Now()}
+	if t.began.Sub(d.failedAt) > forgetAfter {
+		*d = Detector{}
+	}
 	if d.failures >= suspectAfter {
 		t.Idle = max(minIdle, idleFactor*d.survived)
 	}
@@ -53,7 +64,10 @@ func (d *Detector) End(t Trial, isStuck bool) (isBlamed bool) {
 		*d = Detector{}
 		return false
 	}
-	d.failures, d.survived = d.failures+1, survived
+	if survived > max(maxGrowth*d.survived, maxJitter) {
+		d.failures = 0
+	}
+	d.failures, d.survived, d.failedAt = d.failures+1, survived, time.Now()
 	if d.failures < blameAfter || t.Idle == 0 {
 		return false
 	}
