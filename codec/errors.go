@@ -77,14 +77,18 @@ func (e *LimitError) Error() string {
 // It wraps a *LimitError if the value is too long.
 type NameError struct {
 	What    string // such as "node name", "service name", "topic", "tag key", "tag value" or "endpoint"
-	Value   string // as given; credentials in an endpoint are masked
+	Value   string // as given; credentials in an endpoint are masked, and an invalid header name is omitted
 	Reason  string // what is wrong with it
 	Allowed string // a description of the valid values
 
-	limit int // the length limit in bytes; 0 if the value is not too long
+	limit     int  // the length limit in bytes; 0 if the value is not too long
+	isOmitted bool // the value may be a secret
 }
 
 func (e *NameError) Error() string {
+	if e.isOmitted {
+		return fmt.Sprintf("%s %s; allowed: %s", e.What, e.Reason, e.Allowed)
+	}
 	return fmt.Sprintf("%s %s %s; allowed: %s", e.What, quote(e.Value), e.Reason, e.Allowed)
 }
 

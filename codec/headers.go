@@ -40,7 +40,7 @@ type Headers struct {
 // A name consists of ASCII letters, digits, '-', '_' and '.', and is stored in lowercase. A value is UTF-8 without
 // control characters. NewHeaders returns a [*NameError] for an invalid name or value, and a [*LimitError] if the
 // headers are too large. It also fails if a name is repeated or has no value, or if there are more than
-// [MaxHeaders]. Errors never contain a value, which may be a secret.
+// [MaxHeaders]. Errors never contain a value or an invalid name, which may be a secret.
 func NewHeaders(pairs ...string) (Headers, error) {
 	if len(pairs)%2 != 0 {
 		return Headers{}, fmt.Errorf("header %d has no value; pass names and values in pairs", len(pairs)/2+1)
@@ -50,7 +50,7 @@ func NewHeaders(pairs ...string) (Headers, error) {
 	}
 	sorted, size := make([]header, 0, MaxHeaders), 0
 	for i := 0; i < len(pairs); i += 2 {
-		if err := validHeader(pairs[i], pairs[i+1]); err != nil {
+		if err := validHeader(i/2+1, pairs[i], pairs[i+1]); err != nil {
 			return Headers{}, err
 		}
 		h := header{strings.ToLower(pairs[i]), pairs[i+1]}
@@ -62,7 +62,7 @@ func NewHeaders(pairs ...string) (Headers, error) {
 		size += len(h.name) + len(h.value)
 	}
 	if size > MaxHeaderBytes {
-		return Headers{}, &LimitError{What: "headers", Size: size, Limit: MaxHeaderBytes}
+		return Headers{}, &LimitError{What: "the size of the headers", Size: size, Limit: MaxHeaderBytes}
 	}
 	var b strings.Builder
 	b.Grow(3*len(sorted) + size)
@@ -78,14 +78,10 @@ type header struct{ name, value string }
 
 func (h header) compare(other header) int { return strings.Compare(h.name, other.name) }
 
-// validHeader checks everything but the size of the value.
-func validHeader(name, value string) error {
+// validHeader checks everything but the size of the value. position counts from 1.
+func validHeader(position int, name, value string) error {
 	if !isHeaderName(name) {
-		// The rest may be a value, as in "authorization: Bearer …".
-		if end := strings.IndexAny(name, ":= "); end >= 0 {
-			name = name[:end+1] + "..."
-		}
-		return &NameError{What: "header name", Value: name, Reason: "is not valid", Allowed: "1 to 63 ASCII letters, digits, '-', '_' and '.'"}
+		return invalidHeaderName(fmt.Sprintf("the name of header %d", position))
 	}
 	err := validText("the value of header", value, len(value), func(c rune) bool { return !unicode.IsControl(c) },
 		"UTF-8 without control characters")
@@ -93,6 +89,11 @@ func validHeader(name, value string) error {
 		invalid.Value = name
 	}
 	return err
+}
+
+// invalidHeaderName omits the name, because it may be a token that was passed in the wrong place.
+func invalidHeaderName(what string) error {
+	return &NameError{What: what, Reason: "is not valid", Allowed: "1 to 63 ASCII letters, digits, '-', '_' and '.'", isOmitted: true}
 }
 
 func isHeaderName(name string) bool {
@@ -184,6 +185,9 @@ func (h *Headers) UnmarshalJSON(b []byte) (err error) {
 	}
 	var pairs []string
 	for name, value := range values {
+		if !isHeaderName(name) {
+			return invalidHeaderName("the name of a header") // a map has no positions
+		}
 		pairs = append(pairs, name, value)
 	}
 	*h, err = NewHeaders(pairs...)
@@ -217,7 +221,7 @@ func (r *reader) headers() Headers {
 		} else if n > MaxHeaders || size > MaxHeaderBytes || name <= last || name != strings.ToLower(name) {
 			r.check("", errHeaders)
 		}
-		if r.check("", validHeader(name, value)); r.err != nil {
+		if r.check("", validHeader(n, name, value)); r.err != nil {
 			return Headers{}
 		}
 		s, last = more, name

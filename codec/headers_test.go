@@ -129,9 +129,10 @@ func TestSetRemembersARejectedHeader(t *testing.T) {
 
 func TestHeaderErrorsOmitValues(t *testing.T) {
 	_, _, parseErr := CutHeaders([]byte("\x00\x0b\x01\x00\x07asecret\n"))
-	errs := []error{parseErr}
+	errs := []error{parseErr, new(Headers).UnmarshalJSON([]byte(`{"secret==": ""}`))}
 	for _, bad := range [][]string{
 		{"secret"}, {"a", "secret\n"}, {"a", "secret\xff"}, {"a", strings.Repeat("secret", MaxHeaderBytes)}, {"a: secret", ""},
+		{"secret/+", "="}, {strings.Repeat("secret", 20), "="},
 	} {
 		_, err := NewHeaders(bad...)
 		errs = append(errs, err)
@@ -139,6 +140,17 @@ func TestHeaderErrorsOmitValues(t *testing.T) {
 	for i, err := range errs {
 		if err == nil || strings.Contains(err.Error(), "secret") {
 			t.Errorf("case %d: got %v, want an error without the value", i, err)
+		}
+	}
+}
+
+func TestHeaderErrorsSayWhatIsWrong(t *testing.T) {
+	for want, bad := range map[string][]string{
+		"the name of header 2 is not valid;":     {"a", "1", "b/", "2"},
+		"the size of the headers is 8193 bytes,": {"a", strings.Repeat("v", MaxHeaderBytes)},
+	} {
+		if _, err := NewHeaders(bad...); err == nil || !strings.HasPrefix(err.Error(), want) {
+			t.Errorf("got %v, want %q", err, want)
 		}
 	}
 }
