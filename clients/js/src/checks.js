@@ -64,9 +64,37 @@ export const TOPICS = {
  * @param {import("./api.js").Outcome} [outcome]
  */
 export function check(method, name, value, kind, outcome) {
-  if (kind.accepts(value)) return value;
-  const shown = isText(value) ? JSON.stringify(value) : Object(value) === value ? Object.prototype.toString.call(value) : textOf(value);
-  throw new ParleyError("usage", `${method}: ${name} must be ${kind.expected}, not ${shown.slice(0, 80)}`, outcome);
+  if (!kind.accepts(value)) {
+    const shown = kind === RECORD ? typeOf(value) : show(value); // a record, such as the headers, may hold secrets
+    throw new ParleyError("usage", `${method}: ${name} must be ${kind.expected}, not ${shown}`, outcome);
+  }
+  if (name === "headers") checkHeaderValues(method, /** @type {object} */ (value), outcome);
+  return value;
+}
+
+/** @param {unknown} value */
+function typeOf(value) {
+  if (value === undefined || value === null) return String(value);
+  return Object(value) === value ? Object.prototype.toString.call(value) : `a ${typeof value}`;
+}
+
+/** @param {unknown} value */
+function show(value) {
+  const shown = isText(value) ? JSON.stringify(value) : Object(value) === value ? typeOf(value) : textOf(value);
+  return shown.slice(0, 80);
+}
+
+/**
+ * Errors give the position of a header, because its name may be a token that was passed in the wrong place.
+ * @param {string} method
+ * @param {object} headers
+ * @param {import("./api.js").Outcome} [outcome]
+ */
+function checkHeaderValues(method, headers, outcome) {
+  const values = Object.values(headers);
+  const index = values.findIndex((value) => !isText(value));
+  if (index < 0) return;
+  throw new ParleyError("usage", `${method}: the value of header ${index + 1} must be a string, not ${typeOf(values[index])}`, outcome);
 }
 
 /**

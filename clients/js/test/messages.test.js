@@ -44,6 +44,13 @@ for (const transport of ["socket", "gateway"]) {
       assert.deepEqual(machine.errors, []);
     });
 
+    it("rejects invalid headers without printing them", async () => {
+      for (const headers of ["authorization: Bearer SECRET", { tok: undefined }, { tok: null }, { SECRET: 1 }, { tok: ["SECRET"] }]) {
+        const error = await fails(ask("", "b", { headers }), "usage", NOT_DELIVERED);
+        assert.doesNotMatch(error.message, /SECRET/);
+      }
+    });
+
     it("fails a message whatever its handler throws", async () => {
       const thrown = [Object.create(null), Object.assign(new Error(), { message: { status: 500 } })];
       await b.listen(topic, (m) => Promise.reject(thrown[m.json()]));
