@@ -12,7 +12,7 @@ import (
 //
 // The Replier's clock starts when it accepts the connection, and each reply carries its reading. That reading is older
 // than the reply's arrival, so the dialer has a lower bound for the Replier's clock, with which it stamps its requests.
-// A stamp is thus never later than the moment at which the request was queued. It is earlier by the quickest recent
+// A stamp is thus never later than the moment at which the request was queued. It is earlier by the quickest
 // reply's time in transit or, before the first reply, by the duration of the handshake.
 //
 // A stamp takes the place of two bridges in the header of a request, so any other replier just repeats it. It has
@@ -59,31 +59,25 @@ func (a inboundAPI) SentAt(in *Inbound) time.Time {
 	return readAt
 }
 
-// clockPeriod is how long a reading of the peer's clock is used, at least. Clocks drift apart by less than a millisecond
-// in this time.
-const clockPeriod = 5 * time.Second
+// maxDrift is the inverse of the greatest rate at which two clocks are assumed to drift apart.
+const maxDrift = 5000
 
 // peerClock holds a lower bound for the difference between a Replier's clock and the age of the RequestConn.
 type peerClock struct {
-	offset atomic.Int64 // the greater of current and previous, as a time.Duration
+	offset atomic.Int64 // a time.Duration
 
 	// Only the goroutine that reads replies uses these fields.
-	current, previous time.Duration // the best readings of two periods
-	periodEnd         time.Duration
+	best, bestAt time.Duration // the reading of the quickest reply, and when it arrived
 }
 
-// observe records that a reply with the given stamp had arrived at now.
+// observe records that a reply with the given stamp had arrived at now. A slower reply than the best says nothing new,
+// so the bound then falls only by the possible drift.
 func (c *peerClock) observe(stamp, now time.Duration) {
-	offset := stamp - now
-	switch {
-	case now >= c.periodEnd:
-		c.previous, c.current, c.periodEnd = c.current, offset, now+clockPeriod
-	case offset > c.current:
-		c.current = offset
-	default:
-		return
+	offset := c.best - (now-c.bestAt)/maxDrift
+	if stamp-now >= offset {
+		offset, c.best, c.bestAt = stamp-now, stamp-now, now
 	}
-	c.offset.Store(int64(max(c.previous, c.current)))
+	c.offset.Store(int64(offset))
 }
 
 // appendHeader appends the header of the request with the given ID.

@@ -25,17 +25,16 @@ func FuzzStamp(f *testing.F) {
 	})
 }
 
-func TestPeerClockUsesTheQuickestRecentReply(t *testing.T) {
+func TestPeerClockUsesTheQuickestReply(t *testing.T) {
 	var c peerClock
 	for _, step := range []struct {
 		what             string
 		stamp, now, want time.Duration
 	}{
 		{"the first reply", 30 * time.Millisecond, 10 * time.Millisecond, 20 * time.Millisecond},
-		{"a delayed reply", time.Second, 3 * time.Second, 20 * time.Millisecond},
-		{"this machine was suspended", time.Minute + 4*time.Second, 4 * time.Second, time.Minute},
-		{"the peer was suspended", 10 * time.Second, 10 * time.Second, time.Minute},
-		{"a period later", 15 * time.Second, 15 * time.Second, 0},
+		{"a delayed reply", time.Second, 10*time.Millisecond + 5*time.Second, 19 * time.Millisecond},
+		{"only delayed replies", 40 * time.Second, 10*time.Millisecond + 50*time.Second, 10 * time.Millisecond},
+		{"this machine was suspended", 2 * time.Minute, time.Minute, time.Minute},
 	} {
 		c.observe(step.stamp, step.now)
 		if got := time.Duration(c.offset.Load()); got != step.want {

@@ -4,11 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"strings"
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/unicast/internal/once"
 	"github.com/parley-mesh/parley/unicast/internal/peer"
@@ -140,14 +138,10 @@ func (o *callOptions) expired(now time.Time, env *codec.Envelope) bool {
 	return env.Extras.TTL <= 0
 }
 
-// markExpired adds ErrExpired to failure if the message was rejected as busy because its TTL has expired. The receiver
-// has no separate status for expiry.
+// markExpired adds ErrExpired to failure if the message was rejected as busy after its TTL expired.
 func (o *callOptions) markExpired(failure *Error) {
-	if failure == nil || !o.hasTTL || failure.Outcome != NotDelivered || !errors.Is(failure, ErrBusy) {
-		return
-	}
-	if text := failure.Err.Error(); !time.Now().Before(o.expires) || strings.Contains(text, wiretext.Expired) {
-		failure.Err = &refusal{text, errors.Join(failure.Err, ErrExpired)}
+	if failure != nil && o.hasTTL && errors.Is(failure, ErrBusy) && failure.Outcome == NotDelivered && !time.Now().Before(o.expires) {
+		failure.Err = &refusal{failure.Err.Error(), errors.Join(failure.Err, ErrExpired)}
 	}
 }
 

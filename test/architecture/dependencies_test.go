@@ -65,6 +65,7 @@ func TestNoParameterTravelsInAContext(t *testing.T) {
 			"codec.headersKey":        "public API: headers follow a request through the user's code",
 			"parley.storedKey":        "public API: a handler reads its transaction and attempt from its context",
 			"unicast.jobKey":          "passes through the user's middleware to Slots.Acquire",
+			"wiring.SentKey":          "passes through outbox.Mailbox, whose signatures are released",
 			"wiring.JobOriginKey":     "passes through outbox.Mailbox, whose signatures are released",
 			"overload.ContextKey":     "passes through the user's middleware to Slots.Acquire",
 			"pubsub.deliveryKey":      "passes through the user's middleware",

@@ -38,7 +38,7 @@ func TestTextsAreUnchanged(t *testing.T) {
 		{CommandNotStarted, "its command could not start: ", "agent.peerCouldNotStart"},
 		{HandlerCannotRun, "(its handler cannot run", "agent.peerCouldNotStart"},
 		{NoBroadcasts, "the node does not accept broadcasts", "agent.peerRejectsBroadcasts"},
-		{Expired, "its time to live has expired", "unicast.markExpired"},
+		{Expired, "its time to live has expired", "unicast.outcome"},
 		{Shed, "shed because it could not finish in time", "unicast.outcome"},
 		{NoFreeListener, "no listener was free in time", "agent.peerHadNoFreeListener"},
 		{NoResult, "no result: ", "delivery.IsUnreported"},
