@@ -2,6 +2,7 @@ package slots
 
 import (
 	"cmp"
+	"math"
 	"time"
 )
 
@@ -15,7 +16,8 @@ const (
 	normalGain       = 64 // number of prompt or timed-out calls over which the normal time is forgotten
 	noiseShare       = 8  // times that differ by less than 1/noiseShare count as equal
 	noiseCalls       = 12 // by how many calls the load of one sender among many varies by chance
-	aloneTimeouts    = 3  // timeouts for which single calls must be equally late to count as normal
+	aloneTimeouts    = 3  // timeouts for which single calls must be late to count as normal
+	overtakenShare   = 4  // a call that overtakes 1/overtakenShare of those ahead of it has not waited behind them
 	hangAfter        = 3  // consecutive timeouts that suggest a backlog or a hung receiver
 )
 
@@ -32,6 +34,9 @@ type limit struct {
 	rate  float64   // answers per second: the highest measurement of this round and the last
 	until time.Time // when the limit lapses unless it is needed again; zero if it does not apply
 
+	// upTo exempts calls with a longer timeout, because calls that time out say nothing about those with far more time.
+	upTo time.Duration
+
 	fastest time.Duration // time of the quickest calls without a queue; 0 if unknown
 	normal  time.Duration // time of the slowest calls without a queue
 	needed  time.Duration // the least time that a call needs at present, including any queue
@@ -44,18 +49,20 @@ type limit struct {
 	plateau sample // the quickest call of the first late round with the present delay; zero if calls are not late
 
 	lateAt     time.Time // when a late call was last answered
-	promptSent time.Time // when the latest prompt call was sent
+	promptSent time.Time // the latest time at which a prompt call was sent
+	crowdedAt  time.Time // when the quickest call of a round was last in time, or not alone
 	answers    int       // total; may wrap around
+	finished   int       // all calls that have released their slot; may wrap around
 	timeouts   int       // calls that have timed out with no answer since they were sent
 }
 
 // A mark is the state of a limit when a call takes its slot.
 type mark struct {
-	inFlight int // including the call
-	answers  int
+	inFlight          int // including the call
+	answers, finished int
 }
 
-func (l *limit) mark(inFlight int) mark { return mark{inFlight, l.answers} }
+func (l *limit) mark(inFlight int) mark { return mark{inFlight, l.answers, l.finished} }
 
 // A sample describes a call that was sent and has finished.
 type sample struct {
@@ -89,8 +96,9 @@ func (l *limit) lateAfter(timeout time.Duration) time.Duration {
 
 func (l *limit) applies() bool { return !l.until.IsZero() }
 
-func (l *limit) applyUntil(until time.Time) {
-	if until.After(l.until) {
+// apply makes the limit apply for two more timeouts.
+func (l *limit) apply(now time.Time, timeout time.Duration) {
+	if until := now.Add(2 * timeout); until.After(l.until) {
 		l.until = until
 	}
 }
@@ -98,13 +106,13 @@ func (l *limit) applyUntil(until time.Time) {
 // admits reports whether a call with the given timeout may join inFlight others.
 func (l *limit) admits(inFlight int, timeout time.Duration, now time.Time) bool {
 	if now.After(l.until) {
-		l.until = time.Time{}
+		l.until, l.upTo = time.Time{}, 0
 		return true
 	}
-	if inFlight == 0 || float64(inFlight) < l.rate*l.lateAfter(timeout).Seconds() {
+	if inFlight == 0 || timeout > l.upTo || float64(inFlight) < l.rate*l.lateAfter(timeout).Seconds() {
 		return true
 	}
-	l.applyUntil(now.Add(2 * timeout))
+	l.apply(now, timeout)
 	return false
 }
 
@@ -139,9 +147,11 @@ func (l *limit) recordAnswer(s *sample) {
 		// A later call has found no queue, so this call is slow by nature.
 		l.normal = s.took
 	}
-	isPrompt := s.took <= plusSlack(l.fastest, s.timeout, promptShare)
+	isPrompt := s.took <= plusSlack(l.fastest, s.timeout, promptShare) || l.hasOvertaken(s)
 	if isPrompt {
-		l.promptSent = s.sent
+		if s.sent.After(l.promptSent) {
+			l.promptSent = s.sent
+		}
 		l.forgetNormal()
 	}
 	if isPrompt && s.served > 2*noiseCalls {
@@ -153,6 +163,13 @@ func (l *limit) recordAnswer(s *sample) {
 		return
 	}
 	l.measureRate(s, isPrompt)
+}
+
+// hasOvertaken reports whether a call has finished before many of those that were sent earlier. In a queue, it could
+// overtake only the few that are being served. A handler whose time varies therefore does not look like a queue.
+func (l *limit) hasOvertaken(s *sample) bool {
+	overtaken := s.inFlight - (l.finished - s.finished)
+	return overtaken*overtakenShare >= s.inFlight
 }
 
 func (l *limit) measureRate(s *sample, isPrompt bool) {
@@ -186,22 +203,26 @@ func (l *limit) finishRound(now time.Time) {
 	quickest := l.round.quickest
 	l.rate, l.needed = l.round.rate, quickest.took
 	l.round = round{begun: now}
-	before := l.plateau
+	before, isLate := l.plateau, quickest.took > l.lateAfter(quickest.timeout)
+	if !isLate || quickest.inFlight > 1 || before.took == 0 {
+		l.crowdedAt = now
+	}
 	switch {
-	case quickest.took <= l.lateAfter(quickest.timeout):
+	case !isLate:
 		l.plateau = sample{}
+	case now.Sub(l.crowdedAt) > aloneTimeouts*quickest.timeout:
+		// The delay persists although no call of this sender is ahead. Other senders' calls may be.
+		l.former = cmp.Or(l.former, l.fastest)
+		l.fastest, l.normal = quickest.took, quickest.took
 	case (quickest.took - before.took).Abs() > before.took/noiseShare:
 		l.plateau = quickest
 		if before.took > 0 && quickest.took > before.took {
-			l.applyUntil(now.Add(2 * quickest.timeout)) // a backlog is growing
+			l.upTo = math.MaxInt64
+			l.apply(now, quickest.timeout) // a backlog is growing
 		}
 	case max(quickest.served, before.served) >= 2*min(quickest.served, before.served)+noiseCalls:
 		// The delay does not depend on the load, so the handler or the link has become slower.
 		l.fastest, l.normal, l.former = quickest.took, quickest.took, 0
-	case quickest.inFlight == 1 && quickest.sent.Sub(before.sent) > aloneTimeouts*quickest.timeout:
-		// The delay persists although no call of this sender is ahead. Other senders' calls may be.
-		l.former = cmp.Or(l.former, l.fastest)
-		l.fastest, l.normal = quickest.took, quickest.took
 	}
 }
 
@@ -228,5 +249,6 @@ func (l *limit) recordTimeout(s *sample) {
 	if !l.applies() || rate < l.rate {
 		l.rate = rate
 	}
-	l.applyUntil(s.end().Add(2 * s.timeout))
+	l.upTo = max(l.upTo, 2*s.timeout)
+	l.apply(s.end(), s.timeout)
 }

@@ -128,6 +128,10 @@ func (s *Slot) Release() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.countLocked(s, -1)
+	s.topic.limit.finished++
+	if s.kind != spare {
+		p.connectionOf(&s.need).limit.finished++
+	}
 	if s.wait != nil {
 		s.wait.Finish(time.Now())
 	}
@@ -205,8 +209,11 @@ func (p *Pool) fitsConnectionLocked(need *Need) bool {
 // mayProbeLocked reports whether a call may exceed the limit of its connection, to find out whether the delay is
 // confined to the handlers of other topics. If so, its prompt answer raises the limit.
 func (p *Pool) mayProbeLocked(t *topic) bool {
-	isSuspect := t.all.calls > 0 || t.limit.applies() || t.limit.timeouts > 0
-	return !isSuspect && t.family.probes == 0 && p.probes < maxProbes
+	most := maxProbes
+	if t.limit.applies() || t.limit.timeouts > 0 {
+		most-- // a topic that may be hung leaves a probe for the others
+	}
+	return t.all.calls == 0 && t.family.probes == 0 && p.probes < most
 }
 
 func (p *Pool) hasCommonLocked(need *Need) bool {
