@@ -4,7 +4,10 @@ package client_test
 
 import (
 	"errors"
+	"strings"
+	"syscall"
 	"testing"
+	"time"
 
 	"github.com/parley-mesh/parley/client"
 )
@@ -21,4 +24,24 @@ func TestFailedCommandReportsExitCodeAndOutput(t *testing.T) {
 			t.Errorf("got %#v, want exit code 3 and the command's output", e)
 		}
 	}
+}
+
+func TestMessageExpiresInTheSocketOfAFrozenListener(t *testing.T) {
+	const ttl = 100 * time.Millisecond
+	a, c := startNode(t)
+	listener := a.machine.Parley("listen", "--socket", a.socket(), "--topic", "t", "--exec", "echo started")
+	must(c.Request(t.Context(), "a", "t", nil, client.Wait(), client.TTL(time.Hour)))
+
+	listener.Signal(syscall.SIGSTOP)
+	must(syscall.Wait4(listener.PID(), new(syscall.WaitStatus), syscall.WUNTRACED, nil))
+	wait := inBackground(t, func() error { return c.Send(t.Context(), "a", "t", nil, client.TTL(ttl)) })
+	time.Sleep(5 * ttl)
+	listener.Signal(syscall.SIGCONT)
+
+	err := wait()
+	wantError(t, err, client.ErrNotDelivered)
+	if !strings.Contains(err.Error(), "time to live") {
+		t.Errorf("got %v, want an error about the time to live", err)
+	}
+	must(c.Request(t.Context(), "a", "t", nil)) // the slot is free again
 }

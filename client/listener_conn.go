@@ -169,7 +169,7 @@ func (c *connection) dispatch(f *frame.FromAgent) {
 
 func (c *connection) newTask(f *frame.FromAgent) *task {
 	in := &f.Message
-	t := &task{conn: c, seq: f.Seq, wantsReply: in.Kind == api.KindRequest || in.WantsResult}
+	t := &task{conn: c, seq: f.Seq, expires: in.Expires, wantsReply: in.Kind == api.KindRequest || in.WantsResult}
 	t.message = Message{
 		ID: in.ID, Kind: in.Kind, From: in.From, Proven: in.Proven, Topic: in.Topic, Group: in.Group,
 		Headers: in.Headers.Map(), Body: in.Body, JobID: in.JobID, Attempt: in.Attempt,

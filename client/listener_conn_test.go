@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/control/frame"
 )
 
 // An orphan is a job whose handler is still running after the connection to the agent was lost. The agent may have
@@ -71,4 +72,25 @@ func TestCanceledMessageDoesNotWaitForOnLagged(t *testing.T) {
 			t.Errorf("while the call of OnLagged is %s, a canceled message stays in the queue", name)
 		}
 	}
+}
+
+func TestExpiredMessageDoesNotStart(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var started []string
+		l := &Listener{opts: api.ListenOptions{Slots: 1}, isSubscription: true}
+		l.handler = func(_ context.Context, m Message) ([]byte, error) {
+			started = append(started, m.ID)
+			time.Sleep(time.Minute)
+			return nil, nil
+		}
+		c := &connection{Listener: l}
+		for _, ttl := range []time.Duration{time.Second, 2 * time.Second, time.Hour} {
+			c.dispatch(&frame.FromAgent{Type: frame.TypeMessage, Message: api.Message{ID: ttl.String(), Expires: time.Now().Add(ttl)}})
+		}
+		time.Sleep(time.Hour)
+		synctest.Wait()
+		if want := []string{"1s", "1h0m0s"}; !slices.Equal(started, want) {
+			t.Errorf("started the messages with the TTLs %v, want %v", started, want)
+		}
+	})
 }

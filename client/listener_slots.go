@@ -43,6 +43,7 @@ const (
 	messageTask taskKind = iota
 	gapTask              // calls onLagged
 	markTask             // answered once all earlier messages have been handled
+	expiredTask          // a message that take has rejected because of its TTL
 )
 
 // Listener.mu guards the mutable fields of a task.
@@ -55,6 +56,7 @@ type task struct {
 
 	message    Message
 	wantsReply bool
+	expires    time.Time // latest time at which the handler may start; zero if there is no TTL
 	deadline   time.Time // deadline of the handler's context; zero if there is none
 	timeoutAt  time.Time // when the HandlerTimeout expires; zero for a subscription
 
@@ -164,7 +166,12 @@ func (l *Listener) take(isNewWorker bool) *task {
 	}
 	t := l.queue[0]
 	l.queue[0], l.queue = nil, l.queue[1:]
+	if !t.expires.IsZero() && time.Now().After(t.expires) {
+		t.kind = expiredTask
+	}
 	switch t.kind {
+	case expiredTask:
+		t.answer(api.Answer{Verdict: api.Expired})
 	case gapTask:
 		l.isReportingGap = true
 	case messageTask:

@@ -15,6 +15,8 @@ export class Delivery {
     /** @type {object | undefined} */
     this.session = session;
     this.wantsResult = frame.message.wants_result === true;
+    /** @type {string | undefined} */
+    this.expires = frame.message.expires;
     this.message = new Message(body, frame.message, this);
   }
 
@@ -26,6 +28,10 @@ export class Delivery {
 
   get signal() {
     return this.controller.signal;
+  }
+
+  get hasExpired() {
+    return this.expires !== undefined && Date.now() > Date.parse(this.expires);
   }
 
   get isCancelled() {

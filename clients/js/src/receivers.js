@@ -425,6 +425,10 @@ export class Receiver {
   /** Returns the next message, after reporting any gaps before it. The caller must then call succeed or fail. */
   take() {
     for (let item = this.#queue.shift(); item; item = this.#queue.shift()) {
+      if (item instanceof Delivery && item.hasExpired) {
+        this.#answer(item, { expired: true });
+        continue;
+      }
       if (item instanceof Delivery) {
         this.inProgress.add(item);
         this.#stored?.begin(item);

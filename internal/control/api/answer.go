@@ -9,7 +9,7 @@ import (
 type Answer struct {
 	Verdict Verdict
 	Reply   []byte // the reply to a request, or the result of a stored job
-	Err     string // why the message was not handled; optional only for Finished and Deferred
+	Err     string // why the message was not handled; optional only for Finished, Expired and Deferred
 
 	// ExitCode is set, together with Err, if a handler command failed a request. Reply is then the command's output.
 	ExitCode int
@@ -37,6 +37,9 @@ const (
 	// waits until this listener reports a free slot.
 	Returned
 
+	// Expired means that no handler was started, because Message.Expires had passed. The message is rejected.
+	Expired
+
 	// Declined is like Returned, but the listener also wants no further messages; see SeqDrain.
 	Declined
 
@@ -47,7 +50,8 @@ const (
 
 // verdictFlags holds the name of the boolean that encodes each verdict in a frame.
 var verdictFlags = [...]string{
-	Never: "never", NotNow: "not_now", NotStarted: "not_started", Returned: "returned", Declined: "declined", Deferred: "",
+	Never: "never", NotNow: "not_now", NotStarted: "not_started", Returned: "returned", Expired: "expired",
+	Declined: "declined", Deferred: "",
 }
 
 func (v Verdict) Flag() string { return verdictFlags[v] }
@@ -63,5 +67,5 @@ func FlaggedVerdicts() iter.Seq[Verdict] {
 }
 
 // HasRun reports whether v means that a handler received the message. Any client may send these verdicts; the rest are
-// reserved for the parley command.
+// reserved for local clients.
 func (v Verdict) HasRun() bool { return v <= NotNow }

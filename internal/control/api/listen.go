@@ -100,11 +100,18 @@ type Message struct {
 	// Deadline is when the sender of a send, request or reliable broadcast stops waiting. Only frames carry it.
 	Deadline time.Time `json:"-"`
 
+	// Expires is when the message's time to live ends, on the agent's clock; zero if it has none. Only the frames for
+	// a local client carry it.
+	Expires time.Time `json:"-"`
+
 	// These fields are set only for a stored message.
 	JobID       string `json:"job_id,omitempty"`       // the ID that the producer received; empty if unknown
 	Attempt     int    `json:"attempt,omitempty"`      // starts at 1; 0 if the sender does not report it
 	WantsResult bool   `json:"wants_result,omitempty"` // the sender stores the reply
 }
+
+// HasExpired reports whether it is too late to start a handler for m.
+func (m *Message) HasExpired() bool { return !m.Expires.IsZero() && time.Now().After(m.Expires) }
 
 // ListenerReport is the state of a listener that runs commands. The listener sends it to the agent after each change.
 type ListenerReport struct {

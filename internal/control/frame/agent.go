@@ -135,6 +135,10 @@ func beginMessage(b []byte, ref Ref, seq uint64, m *api.Message, raw bool) []byt
 	if !m.Deadline.IsZero() { // rounded up, so that the handler does not give up before the sender
 		b = appendNumber(b, `,"timeout_ms":`, uint64(max(time.Until(m.Deadline).Milliseconds(), 0))+1)
 	}
+	if !m.Expires.IsZero() { // a time instead of a duration, so that the frame's wait in the socket counts
+		b = m.Expires.UTC().AppendFormat(append(b, `,"expires":"`...), time.RFC3339Nano)
+		b = append(b, '"')
+	}
 	if raw {
 		return append(b, '}')
 	}
@@ -191,7 +195,8 @@ func parseAgent(line []byte, f *FromAgent) (size int64, err error) {
 		Base64  *string `json:"body_base64"`
 		Message struct {
 			api.MessageJSON
-			TimeoutMillis uint64 `json:"timeout_ms"`
+			TimeoutMillis uint64    `json:"timeout_ms"`
+			Expires       time.Time `json:"expires"`
 		} `json:"message"`
 	}{FromAgent: f, Size: noSize}
 	if err := json.Unmarshal(line, &whole); err != nil {
@@ -209,7 +214,7 @@ func parseAgent(line []byte, f *FromAgent) (size int64, err error) {
 	f.Message = api.Message{
 		Time: h.Time, Kind: h.Kind, ID: h.ID, From: h.From, Topic: h.Topic,
 		Group: h.Group, Proven: h.Proven, Plain: h.Plain, Remote: h.Remote, Headers: h.Headers,
-		JobID: h.JobID, Attempt: h.Attempt, WantsResult: h.WantsResult,
+		JobID: h.JobID, Attempt: h.Attempt, WantsResult: h.WantsResult, Expires: h.Expires,
 	}
 	f.Message.Body, err = decodeBody(h.Body, h.Base64)
 	return whole.Size, err

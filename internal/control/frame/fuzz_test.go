@@ -188,6 +188,7 @@ var scannedAgentFrames = [][]byte{
 	AppendMessage(nil, NumberRef(5), 6, &api.Message{
 		Time: time.Unix(1e9, 5), Kind: api.KindOutbox, ID: "id", From: "a", Proven: true, Remote: "10.0.0.1:7946", Group: "@g", Topic: "t",
 		Headers: traceHeader, JobID: "@g/1", Attempt: 2, WantsResult: true, Deadline: time.Unix(1, 0), Body: []byte("body"),
+		Expires: time.Unix(2, 0).UTC(),
 	}, true),
 }
 

@@ -79,7 +79,10 @@ func (s *scanner) scanMessage(f *FromAgent) (ok bool) {
 		return false
 	}
 	m.WantsResult = s.skip(`,"wants_result":true`)
-	return s.optionalNumber(`,"timeout_ms":`, &f.TimeoutMillis) && s.skip("}")
+	if !s.optionalNumber(`,"timeout_ms":`, &f.TimeoutMillis) || s.skip(`,"expires":`) && !s.scanTime(&m.Expires) {
+		return false
+	}
+	return s.skip("}")
 }
 
 func (s *scanner) scanTime(into *time.Time) bool {

@@ -75,6 +75,14 @@ func (c *Context) LimitWait(until time.Time, cause error) {
 	c.waitCause = cause
 }
 
+// WaitLimit returns the time that was passed to [Context.LimitWait] for the handler of ctx, or zero if there is none.
+func WaitLimit(ctx context.Context) time.Time {
+	if c, ok := ctx.Value(contextKey{}).(*Context); ok {
+		return c.waitUntil
+	}
+	return time.Time{}
+}
+
 func (c *Context) endWait() {
 	c.mu.Lock()
 	defer c.mu.Unlock()

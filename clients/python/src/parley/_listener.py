@@ -106,6 +106,9 @@ class Listener(Receiver):
                 if not isinstance(message, Message):
                     self._reach(message)
                     continue
+                if message._head.has_expired():
+                    self._write_answer(message._head, {"expired": True}, b"")
+                    continue
                 if not queue:
                     self._is_idle = True
                 elif self._starting is None and len(workers) < self._slots:

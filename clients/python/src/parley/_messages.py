@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import json
+import time
 from dataclasses import dataclass
 from typing import Any, Mapping
 
 from ._arguments import checked_headers, group_name
-from ._frames import encode_body, options
+from ._frames import encode_body, options, parse_time
 
 _allocate = object.__new__
 
@@ -75,6 +76,12 @@ class Head:
     @property
     def wants_result(self) -> bool:
         return bool(self.fields.get("wants_result"))
+
+    def has_expired(self) -> bool:
+        fields = self._fields
+        if isinstance(fields, bytes):  # the session always parses a frame that has an expiry
+            return False
+        return "expires" in fields and time.time() > parse_time(fields["expires"]).timestamp()
 
 
 class Message(_Body):

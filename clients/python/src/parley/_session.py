@@ -27,8 +27,9 @@ _HEARTBEAT = b"\n"
 
 _parse = json.JSONDecoder().raw_decode
 _match_reply = re.compile(rb'{"type":"result","ref":(\d+),"outcome":"handled"(?:,"node":"([\w.-]+)")?,"size":(\d+)}').fullmatch
+# The lookbehind excludes a message whose last field is "expires", which is a time in UTC.
 _match_request = re.compile(
-    rb'{"type":"message","ref":(\d+),"seq":(\d+),"message":{"time":"[^"]*","kind":"request",.*},"size":(\d+)}'
+    rb'{"type":"message","ref":(\d+),"seq":(\d+),"message":{"time":"[^"]*","kind":"request",.*(?<!Z")},"size":(\d+)}'
 ).fullmatch
 
 Frame = dict[str, Any]

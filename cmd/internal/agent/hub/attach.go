@@ -186,6 +186,7 @@ func (h *Hub) AnswerNow(listenerID string, seq uint64, a api.Answer, b *flush.Ba
 	if d == nil {
 		return
 	}
+	d.isExpired = a.Verdict == api.Expired
 	if a.Oversize && d.msg.WantsResult { // drop an oversized result instead of failing, because a retry would repeat the work
 		a = api.Answer{NoResult: true}
 	}

@@ -1,6 +1,7 @@
 package hub
 
 import (
+	"cmp"
 	"slices"
 
 	"github.com/parley-mesh/parley/internal/control/api"
@@ -141,6 +142,10 @@ func (h *Hub) finishCopyLocked(d *delivery, err error) {
 	}
 	m.unconfirmed--
 	if m.unconfirmed > 0 {
+		return
+	}
+	if d.isExpired {
+		h.settleLocked(m, result{err: cmp.Or(m.failure, m.expiredError())})
 		return
 	}
 	if m.failure != nil { // m may have been printed, so do not offer it to another printer

@@ -23,6 +23,8 @@ type delivery struct {
 	decides bool  // the listener's confirmation of this copy settles the message
 	pool    *pool // for a group message, the pool in which it holds a slot
 
+	isExpired bool // the listener returned the message because its time to live had ended
+
 	begun     time.Time  // when the delivery took its slot
 	due       time.Time  // deadline for the answer; zero if none
 	stopped   *stopOrder // nil unless the listener was told to stop the work
@@ -46,7 +48,18 @@ var errListenerStuck = fmt.Errorf("%w: the listener did not reply within its tim
 func (d *delivery) size() int { return len(d.msg.Body) + messageBytes }
 
 func (d *delivery) event() api.ListenerEvent {
-	return api.ListenerEvent{Type: api.ListenerMessage, Seq: d.seq, Message: new(d.msg.Message)}
+	return api.ListenerEvent{Type: api.ListenerMessage, Seq: d.seq, Message: new(*d.content())}
+}
+
+// content returns the message as the listener gets it. A copy that does not affect the result never expires, so that
+// an observer does not silently miss a message that another listener has handled.
+func (d *delivery) content() *api.Message {
+	m := &d.msg.Message
+	if !m.Expires.IsZero() && d.to.role != answers && !d.decides {
+		m = new(*m)
+		m.Expires = time.Time{}
+	}
+	return m
 }
 
 // maxOffered is the largest body, in bytes, that a Sink is allowed to encode while Hub.mu is locked.
@@ -54,7 +67,7 @@ const maxOffered = 4 << 10
 
 // sendLocked passes d to its listener's client, either directly or by queuing it for Listen to yield.
 func (h *Hub) sendLocked(d *delivery) {
-	l, m := d.to, &d.msg.Message
+	l, m := d.to, d.content()
 	l.enter(d)
 	isNext := !l.isYielding && len(l.notes) == 0 && l.lost == 0
 	if isNext && l.takesFastPath() && len(m.Body) <= maxOffered && l.opts.Sink.Offer(d.seq, m, h.batch) {
@@ -65,7 +78,8 @@ func (h *Hub) sendLocked(d *delivery) {
 	l.signal()
 }
 
-// finishLocked frees the slot of d and applies r to its message. If r.err is errUnseen, the message is routed again.
+// finishLocked frees the slot of d and applies r to its message. If r.err is errUnseen, the message is routed again,
+// unless it has expired.
 func (h *Hub) finishLocked(d *delivery, r result) {
 	l, m := d.to, d.msg
 	delete(l.given, d.seq)
@@ -90,6 +104,8 @@ func (h *Hub) finishLocked(d *delivery, r result) {
 	case m.at != d: // the sender has given up
 	case d.stopped != nil && r.err != nil:
 		h.settleLocked(m, result{err: d.stopped.answered, attempted: r.attempted, cutoff: byStopOrder})
+	case d.isExpired:
+		h.settleLocked(m, result{err: m.expiredError()})
 	case r.err != errUnseen:
 		h.settleLocked(m, r)
 		m.isReusable = m.pending != nil

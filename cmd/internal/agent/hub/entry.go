@@ -31,7 +31,7 @@ func (h *Hub) Handle(ctx context.Context, m unicast.Message) ([]byte, error) {
 // are full, which applies backpressure to that sender.
 func (h *Hub) Take(ctx context.Context, um unicast.Message, done wiring.HandoffDone) {
 	m := newMessage(context.Background(), fromMailbox(&um))
-	m.lane, m.expires = laneKey{kind: m.Kind, from: m.From, plain: m.Plain}, um.Expires
+	m.lane = laneKey{kind: m.Kind, from: m.From, plain: m.Plain}
 	if m.Plain {
 		m.lane.from = m.Remote
 	}
@@ -81,7 +81,7 @@ func (h *Hub) TakeBroadcast(ctx context.Context, b broadcast.Message, done wirin
 func (h *Hub) HandleOutbox(ctx context.Context, tx *outbox.Tx, om outbox.Message) error {
 	m := newMessage(ctx, api.Message{
 		Time: time.Now(), Kind: api.KindOutbox, ID: om.ID, From: om.From, Proven: h.proven, Topic: om.Topic, Body: om.Body, Headers: om.Headers, Group: om.Group,
-		Attempt: om.Attempt, WantsResult: om.WantsResult,
+		Attempt: om.Attempt, WantsResult: om.WantsResult, Expires: timeout.WaitLimit(ctx),
 	})
 	if om.JobID != (outbox.ID{}) {
 		m.JobID = om.JobID.String()
@@ -142,7 +142,7 @@ func newMessage(ctx context.Context, m api.Message) *message {
 func fromMailbox(m *unicast.Message) api.Message {
 	msg := api.Message{
 		Time: time.Now(), Kind: kindName(m.Kind), ID: m.ID.String(), From: m.From, Proven: m.Proven,
-		Topic: m.Topic, Body: m.Body, Headers: m.Headers, Plain: m.Plain, Group: m.Group,
+		Topic: m.Topic, Body: m.Body, Headers: m.Headers, Plain: m.Plain, Group: m.Group, Expires: m.Expires,
 	}
 	if m.Remote != nil {
 		msg.Remote = m.Remote.String()

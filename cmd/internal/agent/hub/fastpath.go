@@ -40,7 +40,7 @@ func (h *Hub) Start(p wiring.Pending, um *unicast.Message, b *flush.Batch) bool 
 	h.offered = api.Message{
 		Time: now, Kind: m.Kind, ID: id, From: um.From, Proven: um.Proven,
 		Topic: um.Topic, Body: um.Body, Headers: um.Headers, Plain: um.Plain, Group: um.Group, Remote: h.remote.text(um.Remote),
-		Deadline: m.Deadline,
+		Deadline: m.Deadline, Expires: um.Expires,
 	}
 	isTaken := l.opts.Sink.Offer(l.seq+1, &h.offered, b)
 	h.offered.Body = nil

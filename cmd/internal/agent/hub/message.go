@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"time"
 
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/limit/budget"
@@ -22,7 +21,6 @@ import (
 type message struct {
 	api.Message
 	ctx          context.Context // cancelled when the sender gives up
-	expires      time.Time       // latest time at which handling may start; zero if unlimited
 	acknowledged bool            // the sender is no longer waiting, so a rejection would lose the message
 	isQuery      bool
 	lane         laneKey
@@ -135,10 +133,18 @@ func (m *message) tooLate() error {
 	switch {
 	case m.ctx.Err() != nil:
 		return m.notStartedError(context.Cause(m.ctx))
-	case !m.expires.IsZero() && time.Now().After(m.expires):
-		return unicast.ErrExpired
+	case m.acknowledged && m.HasExpired(): // for other messages, ctx limits the time in the queue
+		return m.expiredError()
 	}
 	return nil
+}
+
+// expiredError returns the error for a message whose time to live ended before a handler started.
+func (m *message) expiredError() error {
+	if m.acknowledged {
+		return unicast.ErrExpired // the mailbox counts only this exact error as an expiry
+	}
+	return fmt.Errorf("%w: %w", unicast.ErrBusy, unicast.ErrExpired)
 }
 
 // canGoElsewhere reports whether the sender would try another member of the group if m were rejected.

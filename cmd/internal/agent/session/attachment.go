@@ -225,7 +225,7 @@ func (a *attachment) Offer(seq uint64, m *api.Message, b *flush.Batch) bool {
 	if a.confirmsItself || a.life.Err() != nil { // check life here, because the hub learns of a cancellation late
 		return false
 	}
-	if a.needsReservation(m.Body) || !a.out.lockIfSpace(messageBacklog) || !a.queueLocked(seq, m) {
+	if a.needsReservation(m.Body) || !a.out.lockIfSpace(messageBacklog) || !a.queueLocked(seq, a.forClient(m)) {
 		return false
 	}
 	if b == nil {
@@ -241,7 +241,7 @@ func (a *attachment) Put(ctx context.Context, ev api.ListenerEvent) bool {
 	if ev.Type != api.ListenerMessage {
 		return a.putNote(ctx, ev)
 	}
-	if !a.queueWhenSpace(ctx, ev.Seq, ev.Message) {
+	if !a.queueWhenSpace(ctx, ev.Seq, a.forClient(ev.Message)) {
 		return false
 	}
 	if ev.Message.ID == "" { // a streamed message, so more are likely to follow
@@ -258,6 +258,16 @@ func (a *attachment) Put(ctx context.Context, ev api.ListenerEvent) bool {
 	}
 	_ = a.Agent.Answer(ctx, *a.listenerID.Load(), ev.Seq, api.Answer{}) // a local Answer never fails
 	return true
+}
+
+// forClient returns m without its expiry if the client is remote, because its clock may differ from the agent's, or if
+// the client cannot answer.
+func (a *attachment) forClient(m *api.Message) *api.Message {
+	if !m.Expires.IsZero() && (!a.IsLocal || a.confirmsItself) {
+		m = new(*m)
+		m.Expires = time.Time{}
+	}
+	return m
 }
 
 // queueWhenSpace waits for space in the output and queues m. On success, it leaves the output locked.

@@ -329,3 +329,20 @@ func TestAgentWithSilentSeedsRefusesCallsForTheCluster(t *testing.T) {
 		}
 	}
 }
+
+// A remote client's clock may differ from the agent's.
+func TestOnlyLocalListenersGetTheExpiry(t *testing.T) {
+	a, b := startPair(t)
+	caller := a.connect()
+	for topic, service := range map[string]*peer{"local": b.connect(), "remote": b.connectWebsocket()} {
+		service.send(`{"type":"listen","ref":1,"topics":[%q],"answer":true}`, topic)
+		service.expect(frame.TypeAttached)
+		caller.send(`{"type":"send","ref":1,"node":"b","topic":%q,"wait":true,"ttl":"1h","timeout":%q}`, topic, testwait.Limit)
+		f := service.expect(frame.TypeMessage)
+		if f.Message.Expires.IsZero() != (topic == "remote") {
+			t.Errorf("the %s listener got the expiry %v", topic, f.Message.Expires)
+		}
+		service.answer(f, nil)
+		caller.expect(frame.TypeResult)
+	}
+}

@@ -111,6 +111,8 @@ func (l *listener) handleEvent(ctx context.Context, ev api.ListenerEvent) error 
 		l.noteRejection(ev.Warning)
 	case ev.Type == api.ListenerIdle:
 		return l.flush(ctx)
+	case ev.Type == api.ListenerMessage && ev.Message.HasExpired():
+		l.rejectExpired(ctx, ev.Seq)
 	case ev.Type == api.ListenerMessage && l.pool == nil:
 		return l.print(ctx, ev.Seq, *ev.Message)
 	case ev.Type == api.ListenerMessage:
@@ -222,6 +224,11 @@ func (l *listener) accept(ctx context.Context, seq uint64, m api.Message) error 
 		_ = l.send(ctx, seq, notPrinted(err))
 		return err
 	}
+	if m.HasExpired() { // printing may have blocked
+		l.pool.release(room)
+		l.rejectExpired(ctx, seq)
+		return nil
+	}
 
 	work, stop := context.WithCancelCause(ctx)
 	sender, abandon := context.WithCancel(context.Background())
@@ -243,6 +250,10 @@ func (l *listener) accept(ctx context.Context, seq uint64, m api.Message) error 
 		l.answer(ctx, seq, a)
 	})
 	return nil
+}
+
+func (l *listener) rejectExpired(ctx context.Context, seq uint64) {
+	l.tasks.Go(func() { l.answer(ctx, seq, api.Answer{Verdict: api.Expired}) })
 }
 
 func (l *listener) printOnce(m api.Message) error {
@@ -304,7 +315,7 @@ func (l *listener) answer(ctx context.Context, seq uint64, a api.Answer) {
 	if ctx.Err() != nil {
 		return // the stream has ended, and the agent has failed the message
 	}
-	if a.Verdict != api.Returned {
+	if a.Verdict != api.Returned && a.Verdict != api.Expired {
 		l.finished.Add(1)
 	}
 	l.retry(ctx, "the reply", func(ctx context.Context) error { return l.send(ctx, seq, a) })
