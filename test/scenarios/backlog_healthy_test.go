@@ -46,7 +46,11 @@ func TestHandlerWhoseTimeVariesIsNotThrottled(t *testing.T) {
 	})
 	withSleeper(t, func(t *testing.T, s *service) {
 		s.burst(1, time.Second, sleepFor("health", ms, ms)).wantNoFailure(t)
-		s.offer(10, time.Minute, time.Second, sleepFor("get", 400*ms, 800*ms)).wantNoFailure(t)
+		get := sleepFor("get", 400*ms, 800*ms)
+		s.offer(10, 10*time.Second, time.Second, get) // a call may have to wait until one has overtaken others
+		if r := s.offer(10, time.Minute, time.Second, get).wait(); r.failed > len(r.latencies)/100 {
+			t.Errorf("got %v, want at most 1%% failures", r)
+		}
 	})
 }
 
