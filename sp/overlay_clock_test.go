@@ -5,13 +5,14 @@ import (
 	"testing"
 	"time"
 
+	"github.com/parley-mesh/parley/internal/testutil/fuzzing"
 	"github.com/parley-mesh/parley/sp/internal/wire"
 )
 
 // A stamp must look like two bridges to every SP program.
 func FuzzStamp(f *testing.F) {
 	for _, t := range []time.Duration{0, stampUnit, 1 << 31 * stampUnit, 20 * 365 * 24 * time.Hour} {
-		f.Add(binary.BigEndian.AppendUint32(appendStamp(nil, t), 1<<31))
+		fuzzing.Add(f, binary.BigEndian.AppendUint32(appendStamp(nil, t), 1<<31))
 	}
 	f.Fuzz(func(t *testing.T, frame []byte) {
 		stamp, ok := parseStamp(frame)
