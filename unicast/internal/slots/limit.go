@@ -136,7 +136,7 @@ func (l *limit) recordAnswer(s *sample) {
 	l.timeouts, l.needed = 0, min(l.needed, s.took)
 	if s.took > s.timeout {
 		// The timeout was extended because a transfer was making progress, so a backlog does not fail these calls.
-		l.until, l.plateau = time.Time{}, sample{}
+		l.until, l.upTo, l.plateau = time.Time{}, 0, sample{}
 		return
 	}
 	if l.fastest == 0 || s.took < l.fastest {
