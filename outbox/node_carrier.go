@@ -18,15 +18,11 @@ import (
 type carrier interface {
 	HasRoom() bool
 	BatchSize() int
+	AwaitLink(ctx context.Context, size int)
 	Send(ctx context.Context, body []byte) error
 	Ready() <-chan struct{}
 	Receive() ([]byte, error)
 	Close()
-}
-
-// A linkAwaiter is a carrier that can wait for its connection before Send. The Pipeline of a Messenger is one.
-type linkAwaiter interface {
-	AwaitLink(ctx context.Context, size int)
 }
 
 func (o *Outbox) openCarrier(q *queue) (carrier, error) {
@@ -70,6 +66,9 @@ type plainCarrier struct {
 	answer []byte
 	err    error
 }
+
+// AwaitLink does nothing, because a Sender connects only when it sends.
+func (*plainCarrier) AwaitLink(context.Context, int) {}
 
 func (*plainCarrier) HasRoom() bool  { return false }
 func (*plainCarrier) BatchSize() int { return batchBytes }

@@ -10,6 +10,7 @@ type Pipeline interface {
 	HasRoom() bool
 	Window() int
 	BatchSize() int
+	AwaitLink(ctx context.Context, size int)
 	Send(ctx context.Context, body []byte) error
 	SendAlone(ctx context.Context, body []byte) error
 	Ready() <-chan struct{}
