@@ -93,7 +93,8 @@ func (m *Messenger) perform(e *execution, env *codec.Envelope, in *sp.Inbound) (
 		return answer
 	}
 	m.watchSenders()
-	if m.start(e, env, in); e.isPending {
+	m.start(e, env, in)
+	if e.isPending {
 		return once.Answer{Status: noReply}
 	}
 	a.Status, a.Text, a.Body = m.handle(e.handlerContext(env), env, in)
@@ -103,7 +104,8 @@ func (m *Messenger) perform(e *execution, env *codec.Envelope, in *sp.Inbound) (
 // admitCall acquires what the handler of a call needs, and records it in e. If no handler may start now, it returns
 // false and the answer.
 func (m *Messenger) admitCall(e *execution, env *codec.Envelope, in *sp.Inbound) (_ once.Answer, ok bool) {
-	if e.gate = m.enterHandler(in); e.gate == nil {
+	e.gate = m.enterHandler(in)
+	if e.gate == nil {
 		// Shutdown has started, and only a few reserved topics are still served.
 		e.gate = m.lingering.enter(env.Topic)
 	}
@@ -120,7 +122,8 @@ func (m *Messenger) admitCall(e *execution, env *codec.Envelope, in *sp.Inbound)
 		}
 	}
 	if env.Extras.TTL > 0 {
-		if env.Extras.TTL -= time.Since(e.sent); env.Extras.TTL <= 0 {
+		env.Extras.TTL -= time.Since(e.sent)
+		if env.Extras.TTL <= 0 {
 			return m.reject(env, codec.StatusBusy, wiretext.Expired), false
 		}
 	}

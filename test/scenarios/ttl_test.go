@@ -103,7 +103,7 @@ func TestHandlerNeverStartsAfterTheTTL(t *testing.T) {
 				}
 			})
 		})
-		t.Run(name+"/far link", func(t *testing.T) {
+		t.Run(name+"/high latency", func(t *testing.T) {
 			simulate(t, func(t *testing.T, c *parleytest.Cluster) {
 				c.SetLinks(parleytest.Link{RoundTrip: 100 * time.Millisecond})
 				if handled := sendFor(t, c, send, 8, func() {}); handled != 50 {
