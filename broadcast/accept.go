@@ -144,24 +144,3 @@ func (b *Broadcaster) refuse(j *job, err error) {
 		b.dropped(j.msg, err)
 	}
 }
-
-// enqueueUnacked queues a reliable broadcast that arrived through SendReliable because this node has no Messenger.
-// Its sender does not wait for the result.
-func (b *Broadcaster) enqueueUnacked(l *signedEnvelope) {
-	msg := b.message(l.env)
-	if b.handler == nil {
-		b.dropped(msg, errNoHandler)
-		return
-	}
-	if !b.mayDeliver(l) {
-		return
-	}
-	out, first := b.claim(msg.key())
-	if !first {
-		return
-	}
-	j := &job{msg: msg, out: out}
-	if err := b.queue.offer(j); err != nil {
-		b.refuse(j, err)
-	}
-}

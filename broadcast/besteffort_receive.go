@@ -205,12 +205,6 @@ func (b *Broadcaster) deliver(l *signedEnvelope) {
 	}
 }
 
-func (b *Broadcaster) dropped(m Message, err error) {
-	b.count(&b.stats.Dropped, 1)
-	b.log.Warn("broadcast dropped before it reached the handler", slog.String("peer", m.From),
-		slog.String("topic", m.Topic), slog.Bool("reliable", m.Reliable), slog.Any("err", err))
-}
-
 func (b *Broadcaster) reportInvalid(what, peer string, err error) {
 	b.count(&b.stats.Malformed, 1)
 	b.log.Warn(what+" rejected", slog.String("peer", peer), slog.Any("err", err))

@@ -30,6 +30,8 @@ type job struct {
 	ctx context.Context // done when the sender stops waiting; nil if the sender does not wait
 	out *outcome        // receives the result; nil for a best-effort message
 
+	missed int // if not 0, the job is no message, but a notice of this many missed ones
+
 	number int // position in the order of admission
 }
 
@@ -57,6 +59,7 @@ type queue struct {
 	all      load            // total load of items
 	from     map[string]load // load of items, by sender
 	waiting  []*waiter       // in order of arrival
+	missed   int             // broadcasts that were missed since the worker last took a notice
 	closed   bool
 
 	admitted, finished int // total numbers of jobs
@@ -173,14 +176,26 @@ func (q *queue) admitLocked() {
 	}
 }
 
+func (q *queue) noteMissed(count int) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.missed += count
+	q.nonEmpty.Signal()
+}
+
 func (q *queue) take() (*job, bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	for len(q.items) == 0 && !q.closed {
+	for len(q.items) == 0 && q.missed == 0 && !q.closed {
 		q.nonEmpty.Wait()
 	}
 	if q.closed {
 		return nil, false
+	}
+	if q.missed > 0 {
+		notice := &job{missed: q.missed}
+		q.missed = 0
+		return notice, true
 	}
 	j := q.items[0]
 	q.items[0] = nil

@@ -22,7 +22,7 @@ func TestSendReportsCloseEvenIfSenderFailsFirst(t *testing.T) {
 	open, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	b := &Broadcaster{ctx: open, sender: closingSender{closeBroadcaster: cancel}}
-	err := b.sendTo(t.Context(), "peer", true, new(encoded))
+	_, err := b.sendTo(t.Context(), "peer", true, new(encoded))
 	if !errors.Is(err, ErrClosed) || !errors.Is(err, io.ErrClosedPipe) {
 		t.Errorf("the error is %v, want both the close and the sender's error", err)
 	}

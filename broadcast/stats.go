@@ -31,7 +31,7 @@ type Stats struct {
 	Handled       uint64 // handler calls, except for reliable messages whose topic has no listener
 	HandlerErrors uint64 // calls that returned an error or panicked
 	HandlerPanics uint64 // calls that panicked
-	Dropped       uint64 // dropped without a response: queue full, closing, no handler, or superseded after the sender restarted
+	Dropped       uint64 // missed without the sender's knowledge: lost on the way, or the queue was full or closing; see Config.OnLagged
 	Malformed     uint64 // unreadable or invalid messages
 	Unproven      uint64 // messages whose signature does not match the sender's name; usually also counted in Malformed
 	Old           uint64 // gossip rejected as too old, because of a possible replay or a slow clock; usually also counted in Malformed
