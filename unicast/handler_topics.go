@@ -68,7 +68,7 @@ func (m *Messenger) checkTopic(env *codec.Envelope, in *sp.Inbound) (h Handler, 
 
 func noListener(topic string) error {
 	if topic == protocol.TopicBroadcast {
-		return fmt.Errorf("%w: %s (call broadcast.Open on that node)", ErrNoListener, wiretext.NoBroadcasts)
+		return fmt.Errorf("%w: %s (give it a handler: set Config.Handler, or pass one to broadcast.Open)", ErrNoListener, wiretext.NoBroadcasts)
 	}
 	return fmt.Errorf("%w on topic %q", ErrNoListener, topic)
 }
