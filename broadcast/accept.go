@@ -44,21 +44,14 @@ func (b *Broadcaster) accept(ctx context.Context, from string, payload []byte) (
 	out, first := b.claim(keyOf(&env))
 	if first {
 		j := &job{msg: b.message(env), ctx: ctx, out: out}
-		switch b.queue.put(ctx, j) {
-		case nil:
-		case errQueueClosed:
-			b.refuse(j, errClosing)
-		default:
-			b.count(&b.stats.Busy, 1)
-			b.refuse(j, errBusy)
+		if err := b.queue.offer(j); err != nil {
+			b.refuse(j, err)
 		}
 	}
 	select {
 	case <-out.done:
 	case <-ctx.Done():
-		if b.abort(out, keyOf(&env), errNotBegun) {
-			b.count(&b.stats.Expired, 1)
-		}
+		b.abort(out, keyOf(&env), errNotBegun)
 		select {
 		case <-out.done: // prefer a known result to the timeout
 		default:
@@ -108,9 +101,7 @@ func (b *Broadcaster) tryBegin(j *job) bool {
 		return true
 	}
 	if j.ctx != nil && j.ctx.Err() != nil {
-		if b.abort(j.out, j.msg.key(), errNotBegun) {
-			b.count(&b.stats.Expired, 1)
-		}
+		b.abort(j.out, j.msg.key(), errNotBegun)
 		return false
 	}
 	b.mu.Lock()
@@ -120,19 +111,24 @@ func (b *Broadcaster) tryBegin(j *job) bool {
 	return !ended
 }
 
-// abort fails a message with err, and forgets its ID so that the sender can retry. It returns false if the handler has
+// abort fails a message with err, and forgets its ID so that the sender can retry. It does nothing if the handler has
 // started or the message was already aborted.
-func (b *Broadcaster) abort(out *outcome, id key, err error) bool {
+func (b *Broadcaster) abort(out *outcome, id key, err error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if out.begun {
-		return false
+		return
+	}
+	switch err {
+	case errBusy:
+		b.count(&b.stats.Busy, 1)
+	case errNotBegun:
+		b.count(&b.stats.Expired, 1)
 	}
 	out.begun = true // prevents the handler from starting
 	b.answered.forget(id)
 	out.err = err
 	close(out.done)
-	return true
 }
 
 // refuse aborts a message that is not in the queue. If no sender waits for the result, the message counts as dropped.
@@ -142,5 +138,6 @@ func (b *Broadcaster) refuse(j *job, err error) {
 	}
 	if j.ctx == nil {
 		b.dropped(j.msg, err)
+		b.queue.advanceNotice(j)
 	}
 }

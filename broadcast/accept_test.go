@@ -199,8 +199,8 @@ func TestExpiredInTheHandler(t *testing.T) {
 	})
 }
 
-// When the queue is full, reliable messages wait for space until their senders give up. The number of waiting
-// messages is limited.
+// A limited number of reliable messages may exceed the queue's limit in bytes. Beyond that, the sender with the most
+// queued data is refused.
 func TestReliableOverflow(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newNetwork(t)
@@ -237,11 +237,8 @@ func TestReliableOverflow(t *testing.T) {
 		if s, _ := status(<-hasty); s != codec.StatusBusy {
 			t.Error("the expired message was not answered with StatusBusy")
 		}
-		// A best-effort message is dropped, although it would fit, because it must not overtake the waiting messages.
-		a.post(gossipFrom(t, "y", 8, 1, "hint"))
-		synctest.Wait()
-		if s := a.all.Stats(); s.Dropped != 1 || s.Busy != 1 {
-			t.Errorf("got stats %+v, want Dropped 1 and Busy 1", s)
+		if s := a.all.Stats(); s.Expired != 1 || s.Busy != 0 {
+			t.Errorf("got stats %+v, want Expired 1 and Busy 0", s)
 		}
 		close(step)
 		for _, done := range append(handled, patient) {
@@ -250,17 +247,23 @@ func TestReliableOverflow(t *testing.T) {
 			}
 		}
 
-		// Once maxWaiting messages are waiting, the next is refused immediately.
 		step = make(chan struct{})
-		for i := range uint64(9) {
-			accept(context.Background(), 200+i, big)
+		defer close(step)
+		var replies []chan error
+		for i := range uint64(1 + maxWaiting) { // the first message is in the handler
+			replies = append(replies, accept(context.Background(), 200+i, big[:40<<10+i]))
 		}
-		for i := range uint64(maxWaiting - 1) {
-			accept(context.Background(), 300+i, "small, and it would fit, but others were here before it")
+		if s, _ := status(<-accept(context.Background(), 998, big)); s != codec.StatusBusy {
+			t.Error("the largest message was not answered with StatusBusy")
 		}
-		if s, _ := status(<-accept(context.Background(), 999, "small")); s != codec.StatusBusy {
-			t.Error("the message over the limit was not answered with StatusBusy")
+		if small := accept(context.Background(), 999, "small"); len(small) > 0 {
+			t.Errorf("the small message got %v, want it to wait", <-small)
 		}
-		close(step)
+		if s, _ := status(<-replies[maxWaiting]); s != codec.StatusBusy {
+			t.Error("the message that lost its place was not answered with StatusBusy")
+		}
+		if s := a.all.Stats(); s.Busy != 2 || s.Dropped != 0 {
+			t.Errorf("got stats %+v, want Busy 2 and Dropped 0", s)
+		}
 	})
 }

@@ -2,12 +2,10 @@ package broadcast
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"log/slog"
 	"slices"
 	"strconv"
-	"strings"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -17,7 +15,6 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/testutil/property"
-	"github.com/parley-mesh/parley/internal/wiring"
 )
 
 // A delivery is a message whose handler takes a second.
@@ -68,6 +65,14 @@ func startTimes(deliveries []delivery, byTopic bool) (starts []time.Duration, wa
 func TestHandlerRunsInOrderAndOnlyWhileTheSenderWaits(outer *testing.T) {
 	property.Check(outer, 200, func(t *rapid.T) {
 		deliveries, byTopic := rapid.SliceOfN(anyDelivery, 1, 6).Draw(t, "deliveries"), rapid.Bool().Draw(t, "byTopic")
+		if rapid.Bool().Draw(t, "isReliable") { // only messages of one kind keep their order
+			deliveries = slices.DeleteFunc(deliveries, func(d delivery) bool { return d.timeout == 0 })
+		} else {
+			deliveries = slices.DeleteFunc(deliveries, func(d delivery) bool { return d.timeout > 0 })
+		}
+		if len(deliveries) == 0 {
+			t.Skip("no message is left")
+		}
 		rapid.SyncTest(t, func(t *rapid.T) {
 			begin := time.Now()
 			starts := slices.Repeat([]time.Duration{neverStarted}, len(deliveries))
@@ -134,53 +139,24 @@ func checkReply(t *rapid.T, d delivery, start time.Duration, got error) {
 	}
 }
 
-// rejectingTaker is a Handler that takes over queuing, and completes every message with err.
-type rejectingTaker struct {
-	Handler
-	err error
-}
-
-func (r *rejectingTaker) TakeBroadcast(_ context.Context, _ Message, done wiring.HandoffDone) {
-	done(r.err)
-}
-
-func TestMessageThatWasRejectedAfterTheQueueMayBeSentAgain(t *testing.T) {
-	for rejection, want := range map[error]Stats{errBusy: {Busy: 1}, errNotBegun: {Expired: 1}, errClosing: {}} {
-		synctest.Test(t, func(t *testing.T) {
-			taker := &rejectingTaker{err: rejection}
-			a := newNetwork(t).add("a", taker, Config{})
-			a.all.receive(gossipFrom(t, "x", 7, 1, ""))
-			_, first := a.all.accept(t.Context(), "x", broadcastFrom(t, "x", 7, 2, ""))
-			taker.err = nil
-			_, second := a.all.accept(t.Context(), "x", broadcastFrom(t, "x", 7, 2, ""))
-			if first != rejection || second != nil {
-				t.Errorf("got %v and then %v, want %v and then nil", first, second, rejection)
-			}
-			if got := a.all.Stats(); got.Busy != want.Busy || got.Expired != want.Expired || got.Dropped != 1 || got.Handled != 1 {
-				t.Errorf("got %+v, want %d busy, %d expired, 1 dropped and 1 handled", got, want.Busy, want.Expired)
-			}
-		})
-	}
-}
-
-func TestSlowTopicQueuesAsMuchAsTheHandlersQueue(t *testing.T) {
+func TestSlowTopicDelaysNoOther(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		cfg := Config{Logger: slog.New(slog.DiscardHandler)}
 		cfg.wired().ByTopic = true
-		release := make(chan struct{})
-		a := newNetwork(t).add("a", HandlerFunc(func(context.Context, Message) error { <-release; return nil }), cfg)
-		replies := make(chan error, 12)
-		body := strings.Repeat("x", 1e6)
-		for seq := range uint64(cap(replies)) {
-			go func() {
-				_, err := a.all.accept(t.Context(), "x", broadcastFrom(t, "x", 7, seq+1, body))
-				replies <- err
-			}()
-			synctest.Wait()
+		a := newNetwork(t).add("a", HandlerFunc(func(ctx context.Context, m Message) error {
+			if m.Topic == "t" {
+				<-ctx.Done()
+			}
+			return nil
+		}), cfg)
+		for range maxQueued + 10 {
+			hint(a.all, "x", "slow")
 		}
-		if busy := len(replies); busy < 3 || busy > 4 || !errors.Is(<-replies, errBusy) {
-			t.Errorf("%d of 12 messages of 1 MB were rejected, want those beyond 8 MiB to be busy", busy)
+		j := &job{msg: Message{From: "x", Topic: "quick"}}
+		err := a.all.queue.offer(j)
+		synctest.Wait()
+		if handled := a.all.Stats().Handled; err != nil || handled != 1 {
+			t.Errorf("got %v and %d handled messages, want nil and 1", err, handled)
 		}
-		close(release)
 	})
 }

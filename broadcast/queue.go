@@ -2,26 +2,20 @@ package broadcast
 
 import (
 	"context"
-	"errors"
+	"maps"
 	"slices"
 	"sync"
 
 	"github.com/parley-mesh/parley/internal/await"
 )
 
+// The limits apply to each kind of message separately, so that neither kind can displace the other.
 const (
 	maxQueued      = 16384   // in messages; large because several senders may burst at the same time
 	maxQueuedBytes = 8 << 20 // bytes of bodies and topics; raised if Config.MaxMessage is large
-	maxWaiting     = 256     // reliable messages that may wait for space
+	maxWaiting     = 256     // reliable messages that may exceed the limit in bytes
 
-	parts = 4 // 1/parts of each limit is reserved for senders that use less than that
-)
-
-func share(most int) int { return (most + parts - 1) / parts }
-
-var (
-	errFull        = errors.New("the queue is full")
-	errQueueClosed = errors.New("queue closed")
+	idleLanes = 64 // empty lanes that are kept, so that an isolated message does not allocate one
 )
 
 // A job is a received message that is waiting for the handler.
@@ -32,35 +26,70 @@ type job struct {
 
 	missed int // if not 0, the job is no message, but a notice of this many missed ones
 
-	number int // position in the order of admission
+	lane      *lane
+	number    int  // position in the order of admission
+	isWaiting bool // admitted beyond the limit in bytes
 }
 
 func (j *job) size() int { return len(j.msg.Topic) + len(j.msg.Body) }
 
+// weight is the job's share of both limits.
+func (j *job) weight() int { return j.size() + maxQueuedBytes/maxQueued }
+
 type load struct{ items, bytes int }
 
-func (l *load) add(j *job)    { l.items++; l.bytes += j.size() }
-func (l *load) remove(j *job) { l.items--; l.bytes -= j.size() }
-
-// An empty load accepts a job of any size.
-func (l load) fits(j *job, items, bytes int) bool {
-	return l.items == 0 || l.items < items && l.bytes+j.size() <= bytes
+func (l *load) add(j *job, sign int) {
+	l.items += sign
+	l.bytes += sign * j.size()
 }
 
-// queue passes received messages to the single worker in order of arrival. It is limited in both messages and bytes.
-// When it is full, offer fails, and up to maxWaiting calls of put wait for space. A quarter of each limit is reserved
-// for senders that use at most a quarter, so that one sender cannot starve the others.
+// A pool accounts for the queued jobs of one kind.
+type pool struct {
+	load
+	heaviest int // no lane of this kind weighs more
+}
+
+// A lane holds the jobs of one sender and kind in order of arrival.
+type lane struct {
+	jobs   []*job
+	weight int
+	pool   *pool
+	line   *line
+}
+
+type laneKey struct {
+	from, topic string // topic is empty unless messages are ordered by topic
+	isReliable  bool
+}
+
+// A line is a set of lanes whose jobs run one at a time. There is one line or, if messages are ordered by topic, one
+// for each topic.
+type line struct {
+	turns     []*lane // the lanes that have jobs; the first is served next
+	isRunning bool
+}
+
+// queue passes received messages to the handler, serving the senders and kinds in turn. When it is full, it refuses the
+// newest job of the longest lane.
 type queue struct {
 	maxItems, maxBytes, maxWaiting int
 
-	mu       sync.Mutex
-	nonEmpty sync.Cond
-	items    []*job
-	all      load            // total load of items
-	from     map[string]load // load of items, by sender
-	waiting  []*waiter       // in order of arrival
-	missed   int             // broadcasts that were missed since the worker last took a notice
-	closed   bool
+	isByTopic bool
+	evict     func(*job, error) // reports a job that has lost its place
+
+	offering sync.Mutex // held during evict, so that a loss is noted before a later job is admitted
+
+	mu                   sync.Mutex
+	hasWork              sync.Cond
+	lanes                map[laneKey]*lane
+	lines                map[string]*line
+	kept                 int     // number of lanes that the last sweep kept
+	ready                []*line // the lines that have jobs and are not running
+	bestEffort, reliable pool
+	waiting              load // the part of reliable that exceeds maxBytes
+	missed               int  // broadcasts that were missed since the worker last took a notice
+	missedAfter          int  // number of the last job that was admitted before the first of them
+	closed               bool
 
 	admitted, finished int // total numbers of jobs
 	flushes            []*flush
@@ -70,144 +99,185 @@ type queue struct {
 // A flush counts the unfinished jobs whose number is at most last. Jobs may finish in any order.
 type flush struct{ last, left int }
 
-type waiter struct {
-	job      *job
-	admitted bool
-	ready    chan struct{} // closed when the job is admitted or the queue is closed
-}
-
 func newQueue(items, bytes, waiting int) *queue {
-	q := &queue{maxItems: items, maxBytes: bytes, maxWaiting: waiting, from: make(map[string]load)}
-	q.nonEmpty.L = &q.mu
+	q := &queue{maxItems: items, maxBytes: bytes, maxWaiting: waiting, lanes: make(map[laneKey]*lane), lines: make(map[string]*line)}
+	q.hasWork.L = &q.mu
 	return q
 }
 
+// offer queues j, or fails with errBusy or errClosing. It may evict jobs from longer lanes.
 func (q *queue) offer(j *job) error {
+	q.offering.Lock()
+	defer q.offering.Unlock()
+	for {
+		evicted, err := q.admitOrEvict(j)
+		if evicted == nil {
+			return err
+		}
+		q.evict(evicted, errBusy)
+		q.finish(evicted)
+	}
+}
+
+func (q *queue) admitOrEvict(j *job) (evicted *job, err error) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if q.closed {
-		return errQueueClosed
+		return nil, errClosing
 	}
-	if w := q.joinLocked(j); !w.admitted {
-		q.leaveLocked(w)
-		return errFull
+	l := q.laneLocked(&j.msg)
+	p := l.pool
+	isOver := p.items > 0 && p.bytes+j.size() > q.maxBytes
+	if p.items == q.maxItems || isOver && (j.ctx == nil || p.items >= q.maxWaiting) {
+		return q.evictLocked(p, l.weight+j.weight())
 	}
-	return nil
-}
-
-func (q *queue) put(ctx context.Context, j *job) error {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	if q.closed {
-		return errQueueClosed
-	}
-	w := q.joinLocked(j)
-	if !w.admitted && !q.crowdedLocked(j.msg.From) {
-		q.mu.Unlock()
-		select {
-		case <-w.ready:
-		case <-ctx.Done():
-		}
-		q.mu.Lock()
-	}
-	switch {
-	case w.admitted: // if ctx is also done, the worker rejects the job
-		return nil
-	case q.closed:
-		return errQueueClosed
-	}
-	q.leaveLocked(w)
-	return errFull
-}
-
-func (q *queue) joinLocked(j *job) *waiter {
-	w := &waiter{job: j, ready: make(chan struct{})}
-	q.waiting = append(q.waiting, w)
-	q.admitLocked()
-	return w
-}
-
-// crowdedLocked reports whether the waiting list is over its limit. A sender that exceeds its share may not use the
-// reserved part.
-func (q *queue) crowdedLocked(sender string) bool {
-	n := 0
-	for _, w := range q.waiting {
-		if w.job.msg.From == sender {
-			n++
+	q.admitted++
+	j.lane, j.number, j.isWaiting = l, q.admitted, isOver
+	q.countLocked(j, 1)
+	l.jobs = append(l.jobs, j)
+	if len(l.jobs) == 1 {
+		l.line.turns = append(l.line.turns, l)
+		if len(l.line.turns) == 1 && !l.line.isRunning {
+			q.ready = append(q.ready, l.line)
+			q.hasWork.Signal()
 		}
 	}
-	own := share(q.maxWaiting)
-	return len(q.waiting) > q.maxWaiting || n > own && len(q.waiting) > q.maxWaiting-own
+	return nil, nil
 }
 
-func (q *queue) leaveLocked(w *waiter) {
-	i := slices.Index(q.waiting, w)
-	q.waiting = slices.Delete(q.waiting, i, i+1)
-	q.admitLocked() // the jobs behind w may be small enough to fit
-}
-
-// admitLocked admits the waiting jobs that fit, in order of arrival. A job that would fit only into the share reserved
-// for other senders is skipped, along with the later jobs from its sender.
-func (q *queue) admitLocked() {
-	items, bytes := share(q.maxItems), share(q.maxBytes)
-	held := make(map[string]bool)
-	for i := 0; i < len(q.waiting); {
-		w := q.waiting[i]
-		sender := w.job.msg.From
-		own := q.from[sender]
-		if held[sender] || !own.fits(w.job, items, bytes) && !q.all.fits(w.job, q.maxItems-items, q.maxBytes-bytes) {
-			held[sender] = true
-			i++
-			continue
-		}
-		if !q.all.fits(w.job, q.maxItems, q.maxBytes) {
-			return
-		}
-		q.waiting = slices.Delete(q.waiting, i, i+1)
-		q.admitted++
-		w.job.number = q.admitted
-		q.items = append(q.items, w.job)
-		q.all.add(w.job)
-		own.add(w.job)
-		q.from[sender] = own
-		q.nonEmpty.Signal()
-		w.admitted = true
-		close(w.ready)
+// evictLocked removes the newest job from the heaviest lane of p. It fails unless that lane weighs more than weight.
+func (q *queue) evictLocked(p *pool, weight int) (*job, error) {
+	if p.heaviest <= weight {
+		return nil, errBusy // spares a flood the search
 	}
+	var longest *lane
+	p.heaviest = 0
+	for _, l := range q.lanes {
+		if l.pool == p && l.weight > p.heaviest {
+			longest, p.heaviest = l, l.weight
+		}
+	}
+	if p.heaviest <= weight {
+		return nil, errBusy
+	}
+	last := len(longest.jobs) - 1
+	j := longest.jobs[last]
+	longest.jobs = slices.Delete(longest.jobs, last, last+1)
+	q.countLocked(j, -1)
+	if last == 0 {
+		longest.line.turns = slices.DeleteFunc(longest.line.turns, func(l *lane) bool { return l == longest })
+		q.ready = slices.DeleteFunc(q.ready, func(l *line) bool { return len(l.turns) == 0 })
+	}
+	return j, nil
+}
+
+// countLocked adds j to the loads if sign is 1, and removes it if sign is -1.
+func (q *queue) countLocked(j *job, sign int) {
+	l := j.lane
+	l.weight += sign * j.weight()
+	l.pool.add(j, sign)
+	l.pool.heaviest = max(l.pool.heaviest, l.weight)
+	if j.isWaiting {
+		q.waiting.add(j, sign)
+	}
+}
+
+func (q *queue) laneLocked(m *Message) *lane {
+	k := laneKey{from: m.From, isReliable: m.Reliable}
+	if q.isByTopic {
+		k.topic = m.Topic
+	}
+	if l := q.lanes[k]; l != nil {
+		return l
+	}
+	if len(q.lanes) >= 2*q.kept+idleLanes {
+		maps.DeleteFunc(q.lanes, func(_ laneKey, l *lane) bool { return len(l.jobs) == 0 })
+		maps.DeleteFunc(q.lines, func(_ string, l *line) bool { return len(l.turns) == 0 && !l.isRunning })
+		q.kept = len(q.lanes)
+	}
+	if q.lines[k.topic] == nil {
+		q.lines[k.topic] = new(line)
+	}
+	l := &lane{pool: &q.bestEffort, line: q.lines[k.topic]}
+	if m.Reliable {
+		l.pool = &q.reliable
+	}
+	q.lanes[k] = l
+	return l
 }
 
 func (q *queue) noteMissed(count int) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
+	if q.missed == 0 {
+		q.missedAfter = q.admitted
+	}
 	q.missed += count
-	q.nonEmpty.Signal()
+	q.hasWork.Signal()
 }
 
+// advanceNotice makes the notice that j was missed precede the jobs that were admitted after j.
+func (q *queue) advanceNotice(j *job) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if j.lane != nil {
+		q.missedAfter = min(q.missedAfter, j.number)
+	}
+}
+
+// take waits for the next job or notice, and returns false once the queue is closed. No other job of the same line is
+// taken until the caller passes the job to release.
 func (q *queue) take() (*job, bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	for len(q.items) == 0 && q.missed == 0 && !q.closed {
-		q.nonEmpty.Wait()
+	for !q.closed {
+		switch {
+		// Jobs from before a loss go first. Otherwise, a slow OnLagged would keep the queue full, and cause more losses.
+		case len(q.ready) > 0 && (q.missed == 0 || q.ready[0].turns[0].jobs[0].number <= q.missedAfter):
+			return q.nextLocked(), true
+		case q.missed > 0:
+			notice := &job{missed: q.missed}
+			q.missed = 0
+			return notice, true
+		}
+		q.hasWork.Wait()
 	}
-	if q.closed {
-		return nil, false
+	return nil, false
+}
+
+func (q *queue) nextLocked() *job {
+	line := shift(&q.ready)
+	line.isRunning = true
+	l := shift(&line.turns)
+	j := shift(&l.jobs)
+	q.countLocked(j, -1)
+	if len(l.jobs) > 0 {
+		line.turns = append(line.turns, l)
 	}
-	if q.missed > 0 {
-		notice := &job{missed: q.missed}
-		q.missed = 0
-		return notice, true
+	return j
+}
+
+// shift removes and returns the first element. A slice that becomes empty keeps its capacity.
+func shift[T any](s *[]*T) *T {
+	first := (*s)[0]
+	(*s)[0] = nil
+	if len(*s) == 1 {
+		*s = (*s)[:0]
+	} else {
+		*s = (*s)[1:]
 	}
-	j := q.items[0]
-	q.items[0] = nil
-	q.items = q.items[1:]
-	q.all.remove(j)
-	own := q.from[j.msg.From]
-	own.remove(j)
-	if q.from[j.msg.From] = own; own.items == 0 {
-		delete(q.from, j.msg.From)
+	return first
+}
+
+func (q *queue) release(j *job) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	line := j.lane.line
+	line.isRunning = false
+	if len(line.turns) > 0 {
+		q.ready = append(q.ready, line)
+		q.hasWork.Signal()
 	}
-	q.admitLocked()
-	return j, true
 }
 
 func (q *queue) finish(j *job) {
@@ -233,17 +303,17 @@ func (q *queue) flush(ctx context.Context) (left int) {
 	return f.left
 }
 
-func (q *queue) close() []*job {
+// close returns the jobs that were not taken.
+func (q *queue) close() (left []*job) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.closed = true
-	left := q.items
-	q.items, q.all = nil, load{}
-	for _, w := range q.waiting {
-		close(w.ready)
+	for _, l := range q.lanes {
+		left = append(left, l.jobs...)
+		l.jobs = nil
 	}
-	q.waiting = nil
-	q.nonEmpty.Broadcast()
+	q.bestEffort, q.reliable, q.waiting = pool{}, pool{}, load{}
+	q.hasWork.Broadcast()
 	q.progress.Notify()
 	return left
 }
@@ -251,5 +321,7 @@ func (q *queue) close() []*job {
 func (q *queue) load() (items, bytes, waiting int) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	return q.all.items, q.all.bytes, len(q.waiting)
+	items = q.bestEffort.items + q.reliable.items - q.waiting.items
+	bytes = q.bestEffort.bytes + q.reliable.bytes - q.waiting.bytes
+	return items, bytes, q.waiting.items
 }

@@ -11,82 +11,69 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/property"
 )
 
-// queueModel is a queue without counters, which recomputes everything from its lists.
+// queueModel is a queue without counters or lanes, which recomputes everything from one list.
 type queueModel struct {
 	maxItems, maxBytes, maxWaiting int
+	isByTopic                      bool
 
-	queued, waiting []*job
-	admitted        []*job         // all jobs that were ever queued
-	results         map[*job]error // of the calls that have returned
+	queued   []*job // in order of arrival
+	admitted []*job // all jobs that were ever queued
+
+	// overtaken counts how often a lane was served while the first job of another lane of its line was waiting.
+	overtaken map[overtaking]int
 }
 
-func quarter(limit int) int { return (limit + 3) / 4 }
-
-func sentBy(sender string, jobs []*job) []*job {
-	return slices.DeleteFunc(slices.Clone(jobs), func(j *job) bool { return j.msg.From != sender })
+type overtaking struct {
+	first *job
+	by    laneKey
 }
 
-func bytesOf(jobs []*job) (bytes int) {
-	for _, j := range jobs {
-		bytes += len(j.msg.Topic) + len(j.msg.Body)
+func (m *queueModel) keyOf(j *job) laneKey {
+	k := laneKey{from: j.msg.From, isReliable: j.msg.Reliable}
+	if m.isByTopic {
+		k.topic = j.msg.Topic
 	}
-	return bytes
+	return k
+}
+
+func (m *queueModel) laneOf(j *job) []*job {
+	return slices.DeleteFunc(slices.Clone(m.queued), func(other *job) bool { return m.keyOf(other) != m.keyOf(j) })
+}
+
+func (m *queueModel) kindOf(j *job) []*job {
+	return slices.DeleteFunc(slices.Clone(m.queued), func(other *job) bool { return other.msg.Reliable != j.msg.Reliable })
+}
+
+func sum(jobs []*job, of func(*job) int) (total int) {
+	for _, j := range jobs {
+		total += of(j)
+	}
+	return total
 }
 
 func without(jobs []*job, j *job) []*job {
 	return slices.DeleteFunc(slices.Clone(jobs), func(other *job) bool { return other == j })
 }
 
-// fitsAfter reports whether j may follow jobs within the limits. A lone job may exceed them.
-func fitsAfter(jobs []*job, j *job, items, bytes int) bool {
-	return len(jobs) == 0 || len(jobs)+1 <= items && bytesOf(jobs)+bytesOf([]*job{j}) <= bytes
+// fits reports whether j is within the limits of its kind. A lone job may exceed them.
+func (m *queueModel) fits(j *job) bool {
+	kind := m.kindOf(j)
+	mayWait := j.ctx != nil && len(kind) < m.maxWaiting
+	return len(kind) == 0 || len(kind) < m.maxItems && (mayWait || sum(kind, (*job).size)+j.size() <= m.maxBytes)
 }
 
-// admit queues the waiting jobs in order of arrival. It skips only senders that already use a quarter of the queue
-// and would need the reserved quarter.
-func (m *queueModel) admit() {
-	passedOver := make(map[string]bool)
-	for _, j := range m.waiting {
-		sender, items, bytes := j.msg.From, quarter(m.maxItems), quarter(m.maxBytes)
-		isModest := fitsAfter(sentBy(sender, m.queued), j, items, bytes)
-		leavesReserve := fitsAfter(m.queued, j, m.maxItems-items, m.maxBytes-bytes)
-		switch {
-		case passedOver[sender], !isModest && !leavesReserve:
-			passedOver[sender] = true
-		case !fitsAfter(m.queued, j, m.maxItems, m.maxBytes):
-			return
-		default:
-			m.waiting, m.queued, m.admitted = without(m.waiting, j), append(m.queued, j), append(m.admitted, j)
-			m.results[j] = nil
-		}
+// heaviest returns the weight of the heaviest lane of j's kind.
+func (m *queueModel) heaviest(j *job) (weight int) {
+	for _, other := range m.kindOf(j) {
+		weight = max(weight, sum(m.laneOf(other), (*job).weight))
 	}
-}
-
-func (m *queueModel) arrive(j *job, mayWait bool) {
-	m.waiting = append(m.waiting, j)
-	m.admit()
-	limit := m.maxWaiting
-	if len(sentBy(j.msg.From, m.waiting)) > quarter(limit) {
-		limit -= quarter(limit)
-	}
-	if !mayWait || len(m.waiting) > limit {
-		m.giveUp(j)
-	}
-}
-
-func (m *queueModel) giveUp(j *job) {
-	if slices.Contains(m.waiting, j) {
-		m.waiting, m.results[j] = without(m.waiting, j), errFull
-		m.admit()
-	}
+	return weight
 }
 
 type queueMachine struct {
 	queue *queue
 	model queueModel
 
-	cancels  map[*job]context.CancelFunc
-	results  map[*job]chan error
 	running  []*job // taken and not finished
 	finished []*job
 	flushes  []pendingFlush
@@ -100,46 +87,58 @@ type pendingFlush struct {
 var anyJob = rapid.Custom(func(t *rapid.T) *job {
 	sender := rapid.SampledFrom([]string{"a", "b", "c", "d"}).Draw(t, "sender")
 	size := rapid.SampledFrom([]int{0, 1, 2, 4, 9, 30}).Draw(t, "size")
-	return &job{msg: Message{From: sender, Topic: "t", Body: make([]byte, size)}}
+	j := &job{msg: Message{From: sender, Topic: rapid.SampledFrom([]string{"t", "u"}).Draw(t, "topic"), Body: make([]byte, size)}}
+	if rapid.Bool().Draw(t, "isReliable") {
+		j.msg.Reliable, j.ctx = true, context.Background()
+	}
+	return j
 })
 
 func (m *queueMachine) offer(t *rapid.T) {
-	j := anyJob.Draw(t, "job")
-	m.results[j] = make(chan error, 1)
-	m.results[j] <- m.queue.offer(j)
-	m.model.arrive(j, false)
-}
-
-func (m *queueMachine) put(t *rapid.T) {
 	for _, j := range rapid.SliceOfN(anyJob, 1, 4).Draw(t, "jobs") {
-		ctx, cancel := context.WithCancel(context.Background())
-		result := make(chan error, 1)
-		m.cancels[j], m.results[j] = cancel, result
-		go func() { result <- m.queue.put(ctx, j) }()
-		synctest.Wait()
-		m.model.arrive(j, true)
+		model := &m.model
+		own := sum(model.laneOf(j), (*job).weight) + j.weight()
+		m.queue.evict = func(evicted *job, _ error) {
+			lane := model.laneOf(evicted)
+			weight := sum(lane, (*job).weight)
+			if model.fits(j) || evicted != lane[len(lane)-1] || weight != model.heaviest(j) || weight <= own || evicted.msg.Reliable != j.msg.Reliable {
+				t.Fatalf("%+v has evicted %+v, want only the newest job of the heaviest lane of a full kind", j.msg, evicted.msg)
+			}
+			model.queued, m.finished = without(model.queued, evicted), append(m.finished, evicted)
+		}
+		err := m.queue.offer(j)
+		if (err == nil) != model.fits(j) || err != nil && own < model.heaviest(j) {
+			t.Fatalf("offering %+v returned %v, want a refusal only if it does not fit and its lane is the heaviest", j.msg, err)
+		}
+		if err == nil {
+			model.queued, model.admitted = append(model.queued, j), append(model.admitted, j)
+		}
 	}
 }
 
-func (m *queueMachine) cancel(t *rapid.T) {
-	if len(m.model.waiting) == 0 {
-		t.Skip("no job is waiting")
-	}
-	j := rapid.SampledFrom(m.model.waiting).Draw(t, "job")
-	m.cancels[j]()
-	m.model.giveUp(j)
+func (m *queueMachine) mayRun(j *job) bool {
+	isFirst := m.model.laneOf(j)[0] == j
+	return isFirst && !slices.ContainsFunc(m.running, func(other *job) bool { return m.model.keyOf(other).topic == m.model.keyOf(j).topic })
 }
 
 func (m *queueMachine) take(t *rapid.T) {
-	if len(m.model.queued) == 0 {
-		t.Skip("the queue is empty")
+	if !slices.ContainsFunc(m.model.queued, m.mayRun) {
+		t.Skip("no job may run")
 	}
-	want := m.model.queued[0]
-	if got, ok := m.queue.take(); !ok || got != want {
-		t.Fatalf("take returned %+v, %v; want %+v", got, ok, want)
+	j, _ := m.queue.take()
+	if !slices.Contains(m.model.queued, j) || !m.mayRun(j) {
+		t.Fatalf("take returned %+v, want the first job of a lane whose line is free", j.msg)
 	}
-	m.running, m.model.queued = append(m.running, want), m.model.queued[1:]
-	m.model.admit()
+	for _, other := range m.model.queued {
+		k := overtaking{other, m.model.keyOf(j)}
+		if m.mayRun(other) && m.model.keyOf(other).topic == k.by.topic {
+			m.model.overtaken[k]++
+		}
+		if m.model.overtaken[k] > 1 {
+			t.Fatalf("the lane %+v was served twice while %+v was waiting", k.by, other.msg)
+		}
+	}
+	m.running, m.model.queued = append(m.running, j), without(m.model.queued, j)
 }
 
 func (m *queueMachine) finish(t *rapid.T) {
@@ -148,6 +147,7 @@ func (m *queueMachine) finish(t *rapid.T) {
 	}
 	j := rapid.SampledFrom(m.running).Draw(t, "job")
 	m.queue.finish(j)
+	m.queue.release(j)
 	m.running, m.finished = without(m.running, j), append(m.finished, j)
 }
 
@@ -164,21 +164,10 @@ func (m *queueMachine) unfinished(f pendingFlush) int {
 func (m *queueMachine) check(t *rapid.T) {
 	synctest.Wait()
 	items, bytes, waiting := m.queue.load()
-	got, want := [3]int{items, bytes, waiting}, [3]int{len(m.model.queued), bytesOf(m.model.queued), len(m.model.waiting)}
+	within := slices.DeleteFunc(slices.Clone(m.model.queued), func(j *job) bool { return j.isWaiting })
+	got, want := [3]int{items, bytes, waiting}, [3]int{len(within), sum(within, (*job).size), len(m.model.queued) - len(within)}
 	if got != want {
-		t.Fatalf("messages, bytes and waiting calls: got %v, want %v", got, want)
-	}
-	for j, result := range m.results {
-		want, wantReturned := m.model.results[j]
-		if returned := len(result) > 0; returned != wantReturned {
-			t.Fatalf("the call for %+v has returned: got %v, want %v", j.msg, returned, wantReturned)
-		}
-		if wantReturned {
-			if got := <-result; got != want {
-				t.Fatalf("the call for %+v returned %v, want %v", j.msg, got, want)
-			}
-			delete(m.results, j)
-		}
+		t.Fatalf("messages, bytes and waiting messages: got %v, want %v", got, want)
 	}
 }
 
@@ -192,13 +181,12 @@ func (m *queueMachine) checkOpen(t *rapid.T) {
 }
 
 func (m *queueMachine) closeAndCheck(t *rapid.T) {
-	if got := m.queue.close(); !slices.Equal(got, m.model.queued) {
-		t.Fatalf("close returned %v, want %v", got, m.model.queued)
+	left := m.queue.close()
+	slices.SortFunc(left, func(a, b *job) int { return a.number - b.number })
+	if !slices.Equal(left, m.model.queued) {
+		t.Fatalf("close returned %v, want %v", left, m.model.queued)
 	}
-	for _, j := range m.model.waiting {
-		m.model.results[j] = errQueueClosed
-	}
-	m.model.queued, m.model.waiting = nil, nil
+	m.model.queued = nil
 	m.check(t)
 	for _, f := range m.flushes {
 		if got, want := <-f.left, m.unfinished(f); got != want {
@@ -206,9 +194,8 @@ func (m *queueMachine) closeAndCheck(t *rapid.T) {
 		}
 	}
 	_, took := m.queue.take()
-	offered, put := m.queue.offer(&job{}), m.queue.put(context.Background(), &job{})
-	if took || offered != errQueueClosed || put != errQueueClosed {
-		t.Fatalf("after close, take, offer and put returned %v, %v and %v; want false and %v", took, offered, put, errQueueClosed)
+	if offered := m.queue.offer(&job{}); took || offered != errClosing {
+		t.Fatalf("after close, take and offer returned %v and %v; want false and %v", took, offered, errClosing)
 	}
 	if got := len(m.queue.flushes); got > 0 {
 		t.Fatalf("got %d registered flushes, want 0", got)
@@ -221,14 +208,14 @@ func TestQueueIsBoundedOrderedAndFair(t *testing.T) {
 			items, bytes := rapid.IntRange(1, 9).Draw(t, "maxItems"), rapid.IntRange(8, 30).Draw(t, "maxBytes")
 			waiting := rapid.IntRange(1, 9).Draw(t, "maxWaiting")
 			m := &queueMachine{
-				queue:   newQueue(items, bytes, waiting),
-				model:   queueModel{maxItems: items, maxBytes: bytes, maxWaiting: waiting, results: make(map[*job]error)},
-				cancels: make(map[*job]context.CancelFunc),
-				results: make(map[*job]chan error),
+				queue: newQueue(items, bytes, waiting),
+				model: queueModel{maxItems: items, maxBytes: bytes, maxWaiting: waiting, overtaken: make(map[overtaking]int)},
 			}
+			m.model.isByTopic = rapid.Bool().Draw(t, "isByTopic")
+			m.queue.isByTopic = m.model.isByTopic
 			defer m.queue.close() // releases the goroutines after a failure
 			t.Repeat(map[string]func(*rapid.T){
-				"offer": m.offer, "put": m.put, "cancel": m.cancel, "take": m.take, "finish": m.finish, "flush": m.flush,
+				"offer": m.offer, "take": m.take, "finish": m.finish, "flush": m.flush,
 				"": m.checkOpen,
 			})
 			m.closeAndCheck(t)

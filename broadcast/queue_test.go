@@ -2,60 +2,133 @@ package broadcast
 
 import (
 	"context"
+	"fmt"
+	"log/slog"
+	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
 
-	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/wiring"
 )
 
-// A sender that overloads the handler leaves a quarter of the queue and of the waiting slots free, so other senders
-// are unaffected.
-func TestOneSenderCannotFillTheQueue(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		step := make(chan struct{})
-		a := newNetwork(t).add("a", HandlerFunc(func(context.Context, Message) error { <-step; return nil }), Config{})
-		accept := func(from string, seq int) chan error {
-			done := make(chan error, 1)
-			go func() {
-				ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
-				defer cancel()
-				_, err := a.all.accept(ctx, from, broadcastFrom(t, from, 7, uint64(seq), "reliable"))
-				done <- err
-			}()
-			synctest.Wait()
-			return done
-		}
-		const queued, waiting = maxQueued / 4 * 3, maxWaiting / 4 * 3
-		for i := range 1 + queued + 10 { // the first message is in the handler
-			a.post(gossipFrom(t, "loud", 7, uint64(i+1), "hint"))
-			synctest.Wait()
-		}
-		var all []chan error
-		for i := range waiting {
-			all = append(all, accept("loud", i+1))
-		}
-		if s, _ := status(<-accept("loud", waiting+1)); s != codec.StatusBusy {
-			t.Errorf("one more message got %v, want StatusBusy", s)
-		}
-		if s := a.all.Stats(); s.QueueMessages != queued || s.QueueWaiting != waiting || s.Dropped != 10 || s.Busy != 1 {
-			t.Errorf("got stats %+v, want %d queued, %d waiting, 10 dropped and 1 busy", s, queued, waiting)
-		}
+// hint queues a best-effort message.
+func hint(b *Broadcaster, from, body string) {
+	j := &job{msg: Message{From: from, Topic: "t", Body: []byte(body)}}
+	if err := b.queue.offer(j); err != nil {
+		b.refuse(j, err)
+	}
+}
 
-		a.post(gossipFrom(t, "quiet", 8, 1, "hint"))
-		all = append(all, accept("quiet", 1))
-		if s := a.all.Stats(); s.QueueMessages != queued+2 || s.QueueWaiting != waiting || s.Dropped != 10 {
-			t.Errorf("with another sender: got stats %+v, want two more queued and nothing else changed", s)
-		}
-		close(step)
-		for _, done := range all {
-			if err := <-done; err != nil {
-				t.Error(err)
+func TestFloodDelaysOthersByOneMessageAndLosesOnlyItsOwn(t *testing.T) {
+	for _, byTopic := range []bool{false, true} {
+		synctest.Test(t, func(t *testing.T) {
+			var seen []string
+			cfg, step := Config{Logger: slog.New(slog.DiscardHandler)}, make(chan struct{})
+			cfg.wired().ByTopic = byTopic
+			a := newNetwork(t).add("a", HandlerFunc(func(_ context.Context, m Message) error {
+				<-step
+				seen = append(seen, string(m.Body))
+				return nil
+			}), cfg)
+			hint(a.all, "loud", "running")
+			synctest.Wait()
+			for range maxQueued + 10 {
+				hint(a.all, "loud", "flood")
 			}
+			hint(a.all, "quiet", "hint")
+			go a.all.accept(t.Context(), "loud", broadcastFrom(t, "loud", 7, 1, "reliable"))
+			synctest.Wait()
+			if s := a.all.Stats(); s.QueueMessages != maxQueued+1 || s.Dropped != 11 || s.Busy != 0 {
+				t.Errorf("got stats %+v, want %d queued and 11 dropped", s, maxQueued+1)
+			}
+			close(step)
+			synctest.Wait()
+			if got, want := seen[:5], []string{"running", "flood", "hint", "reliable", "flood"}; !slices.Equal(got, want) {
+				t.Errorf("handled %q first, want %q", got, want)
+			}
+		})
+	}
+}
+
+func TestQueueForgetsIdleSenders(t *testing.T) {
+	q := newQueue(maxQueued, maxQueuedBytes, maxWaiting)
+	q.isByTopic = true
+	for i := range 10 * idleLanes {
+		if err := q.offer(&job{msg: Message{From: fmt.Sprint(i), Topic: fmt.Sprint(i)}}); err != nil {
+			t.Fatal(err)
+		}
+		j, _ := q.take()
+		q.release(j)
+	}
+	if len(q.lanes) > idleLanes || len(q.lines) > idleLanes {
+		t.Errorf("got %d lanes and %d lines, want at most %d", len(q.lanes), len(q.lines), idleLanes)
+	}
+}
+
+func TestOfferDoesNotAllocate(t *testing.T) {
+	q, j := newQueue(maxQueued, maxQueuedBytes, maxWaiting), &job{msg: Message{From: "x"}}
+	allocs := testing.AllocsPerRun(100, func() {
+		_ = q.offer(j)
+		q.take()
+		q.release(j)
+	})
+	if allocs > 0 {
+		t.Errorf("got %v allocations, want 0", allocs)
+	}
+}
+
+// takerFunc is a Handler that takes over queuing, and completes every message immediately.
+type takerFunc func(Message) error
+
+func (takerFunc) HandleBroadcast(context.Context, Message) error { panic("not called") }
+
+func (f takerFunc) TakeBroadcast(_ context.Context, m Message, done wiring.HandoffDone) { done(f(m)) }
+
+func TestMessageThatTheTakerRefusesIsReportedBeforeTheNext(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var events []string
+		queued := make(chan struct{})
+		a := newNetwork(t).add("a", takerFunc(func(m Message) error {
+			<-queued
+			events = append(events, string(m.Body))
+			if string(m.Body) == "refused" {
+				return fmt.Errorf("%w: the listeners are behind", wiring.ErrBusy)
+			}
+			return nil
+		}), Config{OnLagged: func(missed int) { events = append(events, fmt.Sprint("missed ", missed)) }})
+		hint(a.all, "x", "refused")
+		hint(a.all, "x", "next")
+		close(queued)
+		synctest.Wait()
+		if want := []string{"refused", "missed 1", "next"}; !slices.Equal(events, want) {
+			t.Errorf("got %q, want %q", events, want)
+		}
+		if s := a.all.Stats(); s.Dropped != 1 || s.Handled != 1 || s.HandlerErrors != 0 {
+			t.Errorf("got stats %+v, want 1 dropped and 1 handled", s)
+		}
+	})
+}
+
+func TestSlowOnLaggedDoesNotKeepTheQueueFull(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var notices int
+		cfg := Config{Logger: slog.New(slog.DiscardHandler), OnLagged: func(int) {
+			notices++
+			time.Sleep(time.Second)
+		}}
+		a := newNetwork(t).add("a", HandlerFunc(func(context.Context, Message) error { return nil }), cfg)
+		a.all.noteMissed("x", 1, errBusy)
+		for range 2 * maxQueued {
+			hint(a.all, "x", "burst")
+		}
+		for range 100 {
+			hint(a.all, "x", "steady")
+			time.Sleep(100 * ms)
 		}
 		synctest.Wait()
-		if n := len(a.all.queue.from); n != 0 {
-			t.Errorf("got %d remembered senders, want 0", n)
+		if queued := a.all.Stats().QueueMessages; queued > 0 || notices > 3 {
+			t.Errorf("got %d queued messages and %d notices, want none and at most 3", queued, notices)
 		}
 	})
 }

@@ -1,6 +1,7 @@
 package wiring
 
 import (
+	"errors"
 	"fmt"
 
 	"github.com/parley-mesh/parley/internal/protocol/wiretext"
@@ -8,6 +9,9 @@ import (
 
 // The errors in this file are structured, so that the agent can reword the library's errors for the command line
 // without parsing their text.
+
+// ErrBusy is unicast.ErrBusy, for the packages that cannot import unicast.
+var ErrBusy = errors.New(wiretext.Busy)
 
 // InterruptedError reports how far an operation had progressed when it was stopped.
 type InterruptedError struct {

@@ -8,14 +8,13 @@ import (
 	"os"
 
 	"github.com/parley-mesh/parley/internal/await"
-	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/sp"
 )
 
 // Package unicast returns these errors as the causes of failed calls.
 var (
-	ErrBusy             = errors.New(wiretext.Busy)
+	ErrBusy             = wiring.ErrBusy
 	ErrClosed     error = closedError{}
 	ErrReplaced         = errors.New("the node has restarted")
 	ErrWrongReply       = errors.New("the reply belongs to another message")
