@@ -6,8 +6,8 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/limit/slots"
 	"github.com/parley-mesh/parley/unicast/internal/peer"
-	"github.com/parley-mesh/parley/unicast/internal/slots"
 	"github.com/parley-mesh/parley/unicast/internal/wait"
 )
 

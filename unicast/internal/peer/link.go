@@ -10,9 +10,9 @@ import (
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/friend"
+	"github.com/parley-mesh/parley/internal/limit/slots"
 	"github.com/parley-mesh/parley/internal/net/culprit"
 	"github.com/parley-mesh/parley/sp"
-	"github.com/parley-mesh/parley/unicast/internal/slots"
 	"github.com/parley-mesh/parley/unicast/internal/wait"
 )
 
