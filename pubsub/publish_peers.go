@@ -11,6 +11,7 @@ import (
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/friend"
+	"github.com/parley-mesh/parley/internal/messaging/fanout"
 	"github.com/parley-mesh/parley/internal/messaging/pattern"
 	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/unicast"
@@ -36,6 +37,7 @@ type publisher struct {
 	maxCall  int
 	draining atomic.Bool
 	pulls    await.TaskGroup // tracks group jobs in flight
+	limit    fanout.Limit    // of Acked messages
 
 	mu        sync.Mutex
 	closed    bool

@@ -10,7 +10,10 @@ import (
 	"github.com/parley-mesh/parley/unicast/internal/peer"
 )
 
-var _ wiring.RecipientChecker = messengerAPI{}
+var (
+	_ wiring.RecipientChecker = messengerAPI{}
+	_ wiring.Shedder          = messengerAPI{}
+)
 
 func (a messengerAPI) Mailbox(ctx context.Context, node string, withdrawnWithin time.Duration) (instance uint64, ok bool) {
 	m := a.m
@@ -47,6 +50,12 @@ func (a messengerAPI) IsLeaving(ctx context.Context, node string, instance uint6
 func (messengerAPI) IsDeclined(err error) bool {
 	return errors.Is(err, ErrNoListener) || errors.As(err, new(*RemoteError)) && !errors.Is(err, context.DeadlineExceeded)
 }
+
+func (messengerAPI) NotSent(node string, cause error) error {
+	return &Error{Op: "send", Node: node, Outcome: NotDelivered, Err: cause}
+}
+
+func (a messengerAPI) Timeout() time.Duration { return a.m.cfg.Timeout }
 
 func (m *Messenger) hasWithdrawn(node string, instance uint64) bool {
 	_, err := m.dir.Lookup(node, ServiceRep)

@@ -58,6 +58,8 @@ func (m *Messenger) noteIfShed(to, topic string, err error) {
 	m.quiet.Warn("call shed because its receiver is overloaded", slog.String("to", to), slog.String("topic", topic), slog.Any("err", err))
 }
 
+func (a messengerAPI) NoteIfShed(to, topic string, err error) { a.m.noteIfShed(to, topic, err) }
+
 var errShedByPeer = fmt.Errorf("%w: %w", ErrBusy, context.DeadlineExceeded)
 
 func wasShed(err error) bool {

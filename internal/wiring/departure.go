@@ -21,6 +21,18 @@ type RecipientChecker interface {
 	IsDeclined(err error) bool
 }
 
+// Shedder lets a reliable broadcast be shed like a call. *unicast.Messenger implements it as an internal API.
+type Shedder interface {
+	// Timeout returns the timeout of a call without a deadline.
+	Timeout() time.Duration
+
+	// NoteIfShed counts and logs a call to a node if err means that it was shed.
+	NoteIfShed(to, topic string, err error)
+
+	// NotSent returns the error of a send to node with the outcome NotDelivered.
+	NotSent(node string, cause error) error
+}
+
 // InstanceWatcher is the internal API of a *cluster.Node on which a RecipientChecker relies.
 type InstanceWatcher interface {
 	// AwaitServices waits for a background fetch of node's services, unless that fetch is overdue. The result is the

@@ -70,6 +70,7 @@ type sample struct {
 	sent          time.Time
 	took, timeout time.Duration
 	isAnswered    bool // otherwise the call has timed out
+	isBacklogged  bool // see Slot.IsBacklogged
 
 	// served counts the answers that arrived during the call, including its own. Unlike inFlight, it omits the calls
 	// ahead that the receiver has dropped.
@@ -227,6 +228,10 @@ func (l *limit) finishRound(now time.Time) {
 }
 
 func (l *limit) recordTimeout(s *sample) {
+	if s.isBacklogged {
+		l.normal, l.upTo = l.fastest, math.MaxInt64
+		l.apply(s.end(), s.timeout)
+	}
 	if s.took <= l.normal {
 		return // the call had too little time
 	}

@@ -98,8 +98,9 @@ const (
 // A Slot allows one call to be in flight. The zero value is not held.
 type Slot struct {
 	// The holder sets these fields before Release, so that the limits can follow the delay.
-	Sent       time.Time // when the call was handed to its connection; zero if it never was
-	IsAnswered bool      // the handler has returned its result in time
+	Sent         time.Time // when the call was handed to its connection; zero if it never was
+	IsAnswered   bool      // the handler has returned its result in time
+	IsBacklogged bool      // the call has timed out, and the holder knows that a backlog is the cause
 
 	pool  *Pool
 	topic *topic
@@ -169,7 +170,7 @@ func (p *Pool) recordLocked(s *Slot, took time.Duration) {
 	if s.IsAnswered && s.wait == nil && p.waiting.Len() > 0 {
 		p.rule.Observe(t.name, s.Sent, took) // the first calls to wait need an estimate
 	}
-	call := sample{mark: s.onTopic, sent: s.Sent, took: took, timeout: cmp.Or(s.need.timeout, left), isAnswered: s.IsAnswered}
+	call := sample{mark: s.onTopic, sent: s.Sent, took: took, timeout: cmp.Or(s.need.timeout, left), isAnswered: s.IsAnswered, isBacklogged: s.IsBacklogged}
 	t.limit.record(&call)
 	if s.kind != spare {
 		call.mark = s.onConnection
