@@ -9,9 +9,12 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/messaging/fanout"
 	"github.com/parley-mesh/parley/internal/messaging/queries"
+	"github.com/parley-mesh/parley/internal/net/flush"
 	"github.com/parley-mesh/parley/internal/protocol"
+	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -98,7 +101,11 @@ func AskAll[Res, Req any](ctx context.Context, n *Node, target, topic string, re
 		if opts.Parallel > 0 {
 			plan.Watcher = n.queryWatcher(id, plan.Timeout)
 		}
-		for r := range fanout.Run(codec.WithHeaders(ctx, headers), plan, ask) {
+		var starter fanout.Starter[Res]
+		if len(call) == 0 {
+			starter = queryStarter[Res](n.Mail, c, topic, body, plan.Timeout)
+		}
+		for r := range fanout.RunWith(codec.WithHeaders(ctx, headers), plan, starter, ask) {
 			if r.Err != nil && !errors.As(r.Err, new(*Error)) { // the node was down or skipped
 				r.Err = requestNotSent(r.Node, r.Err)
 			}
@@ -106,6 +113,17 @@ func AskAll[Res, Req any](ctx context.Context, n *Node, target, topic string, re
 				return
 			}
 		}
+	}
+}
+
+func queryStarter[Res any](mail *unicast.Messenger, c codec.Codec, topic string, body []byte, timeout time.Duration) fanout.Starter[Res] {
+	return fanout.Starter[Res]{
+		Start: func(ctx context.Context, node string, call *wiring.Call, then wiring.Completion, b *flush.Batch) bool {
+			return friend.Of(mail).Start(ctx, call, codec.KindRequest, node, topic, body, timeout, wiring.CallOptions{}, then, b)
+		},
+		Finish: func(_ context.Context, node string, reply []byte, err error) (Res, error) {
+			return decodeReply[Res](c, node, topic, reply, err)
+		},
 	}
 }
 

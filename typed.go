@@ -93,8 +93,12 @@ func requestNotSent(to string, cause error) *Error {
 }
 
 func askEncoded[Res any](ctx context.Context, mail *unicast.Messenger, c codec.Codec, node, topic string, body []byte, opts []CallOption) (Res, error) {
-	var none Res
 	reply, err := mail.Request(ctx, node, topic, body, opts...)
+	return decodeReply[Res](c, node, topic, reply, err)
+}
+
+func decodeReply[Res any](c codec.Codec, node, topic string, reply []byte, err error) (Res, error) {
+	var none Res
 	if err != nil {
 		return none, err
 	}

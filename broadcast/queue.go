@@ -92,12 +92,12 @@ type queue struct {
 	closed               bool
 
 	admitted, finished int // total numbers of jobs
-	flushes            []*flush
+	flushes            []*flushWait
 	progress           await.Notifier
 }
 
-// A flush counts the unfinished jobs whose number is at most last. Jobs may finish in any order.
-type flush struct{ last, left int }
+// A flushWait counts the unfinished jobs whose number is at most last. Jobs may finish in any order.
+type flushWait struct{ last, left int }
 
 func newQueue(items, bytes, waiting int) *queue {
 	q := &queue{maxItems: items, maxBytes: bytes, maxWaiting: waiting, lanes: make(map[laneKey]*lane), lines: make(map[string]*line)}
@@ -296,10 +296,10 @@ func (q *queue) finish(j *job) {
 func (q *queue) flush(ctx context.Context) (left int) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	f := &flush{last: q.admitted, left: q.admitted - q.finished}
+	f := &flushWait{last: q.admitted, left: q.admitted - q.finished}
 	q.flushes = append(q.flushes, f)
 	q.progress.Await(&q.mu, ctx.Done(), nil, func() bool { return f.left == 0 || q.closed })
-	q.flushes = slices.DeleteFunc(q.flushes, func(other *flush) bool { return other == f })
+	q.flushes = slices.DeleteFunc(q.flushes, func(other *flushWait) bool { return other == f })
 	return f.left
 }
 

@@ -22,7 +22,8 @@ func TestSendReportsCloseEvenIfSenderFailsFirst(t *testing.T) {
 	open, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	b := &Broadcaster{ctx: open, sender: closingSender{closeBroadcaster: cancel}}
-	_, err := b.sendTo(t.Context(), "peer", true, new(encoded))
+	d := &dispatch{b: b, payload: new(encoded), live: map[string]bool{"peer": true}}
+	_, err := d.send(t.Context(), "peer")
 	if !errors.Is(err, ErrClosed) || !errors.Is(err, io.ErrClosedPipe) {
 		t.Errorf("the error is %v, want both the close and the sender's error", err)
 	}

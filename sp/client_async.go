@@ -3,6 +3,7 @@ package sp
 import (
 	"context"
 	"math"
+	"time"
 
 	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/sp/internal/wire"
@@ -17,13 +18,13 @@ type asyncRequest struct {
 	lent bool // the connection references the caller's body instead of a copy
 }
 
-// Begin queues an asynchronous request with no deadline, and reports the outcome to the given Recipient. If
-// the request cannot be queued without blocking, Begin does nothing and returns false. Otherwise, the caller
-// must call Flush to send it.
+// Begin queues an asynchronous request, and reports the outcome to the given Recipient. If the request cannot
+// be queued without blocking, Begin does nothing and returns false. Otherwise, the caller must call Flush to
+// send it. A positive patience is a timeout that restarts as in DoPatiently.
 //
 // The request consists of head followed by body. head is copied and should be small. body must not be modified
 // until the request in state can be reused.
-func (a requestAPI) Begin(state *wiring.AsyncRequest, head, body []byte, to wiring.Recipient) bool {
+func (a requestAPI) Begin(state *wiring.AsyncRequest, head, body []byte, patience time.Duration, to wiring.Recipient) bool {
 	if *state == nil {
 		*state = new(asyncRequest)
 	}
@@ -41,6 +42,14 @@ func (a requestAPI) Begin(state *wiring.AsyncRequest, head, body []byte, to wiri
 	c.begun, c.due, c.err = q, math.MaxInt64, nil
 	r.inFlight++
 	r.registerLocked(c)
+	c.progressTimeout, c.sampled = patience, false
+	if patience > 0 {
+		c.due = int64(time.Since(r.began) + patience)
+		if c.due < r.due {
+			r.expireAtLocked(c.due)
+		}
+		r.startSamplingLocked()
+	}
 
 	header := r.appendHeader(make([]byte, 0, stampSize+wire.WordSize), c.id)
 	end, lent := r.c.pipe.out.TryLend(header, head, body)

@@ -24,7 +24,7 @@ func begin(t *testing.T, conn *sp.RequestConn, body []byte) (wiring.AsyncRequest
 	t.Helper()
 	var q wiring.AsyncRequest
 	result := make(recipient, 2)
-	if !friend.Of(conn).Begin(&q, nil, body, result) {
+	if !friend.Of(conn).Begin(&q, nil, body, 0, result) {
 		t.Fatal("Begin returned false, want true")
 	}
 	return q, result
@@ -125,7 +125,7 @@ func TestAsyncRequestErrorReportsWhetherItWasWritten(t *testing.T) {
 	if <-second; !errors.Is(queued.Err(), sp.ErrNotSent) {
 		t.Errorf("queued request: got %v, want ErrNotSent", queued.Err())
 	}
-	if friend.Of(conn).Begin(&written, nil, nil, first) {
+	if friend.Of(conn).Begin(&written, nil, nil, 0, first) {
 		t.Error("Begin succeeded on a closed connection")
 	}
 }

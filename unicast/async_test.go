@@ -308,7 +308,6 @@ func TestStartDeclines(t *testing.T) {
 		declines("to an empty group", ctx, "@workers", "t", 0)
 		declines("to a reserved topic", ctx, "node2", "$t", 0)
 		declines("over the limit", ctx, "node2", "t", 9)
-		declines("with a deadline", within(t), "node2", "t", 0)
 		options = wiring.CallOptions{Key: "\n"}
 		declines("with an invalid key", ctx, "node2", "t", 0)
 		options = wiring.CallOptions{TTL: 1}

@@ -1,6 +1,7 @@
 package wiring
 
 import (
+	"context"
 	"time"
 
 	"github.com/parley-mesh/parley/internal/net/flush"
@@ -27,6 +28,11 @@ type Completion interface {
 	// reply. For a call to a group, member is the name that unicast.ReportNode would report; otherwise it is "". b
 	// may be nil.
 	Complete(reply []byte, member string, err error, b *flush.Batch)
+}
+
+// ReservedStarter is the asynchronous form of SendReserved. *unicast.Messenger implements it as an internal API.
+type ReservedStarter interface {
+	StartReserved(ctx context.Context, call *Call, node, topic string, body []byte, then Completion, b *flush.Batch) bool
 }
 
 // Starter is a unicast.Handler that can answer messages asynchronously, without a blocked goroutine for each one.

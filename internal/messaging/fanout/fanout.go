@@ -7,11 +7,13 @@ import (
 	"fmt"
 	"iter"
 	"maps"
+	"runtime"
 	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
 
+	"github.com/parley-mesh/parley/internal/net/flush"
 	"github.com/parley-mesh/parley/internal/wiring"
 )
 
@@ -58,11 +60,18 @@ type Result[T any] struct {
 // A call keeps its slot until the loop body has processed its result, so at most p.Parallel results are in memory.
 // Leaving the loop cancels the running calls and waits for them to return.
 func Run[T any](ctx context.Context, p Plan, call func(ctx context.Context, node string) (T, error)) iter.Seq[Result[T]] {
+	return RunWith(ctx, p, Starter[T]{}, call)
+}
+
+// RunWith is like Run, but first offers each call to starter.
+func RunWith[T any](ctx context.Context, p Plan, starter Starter[T], call func(ctx context.Context, node string) (T, error)) iter.Seq[Result[T]] {
 	return func(yield func(Result[T]) bool) {
-		r := &run[T]{Plan: p, call: call, caller: ctx, results: make(chan Result[T]), released: make(chan struct{}), abandoned: make(chan struct{})}
-		ctx, cancel := context.WithCancel(ctx)
+		r := &run[T]{Plan: p, call: call, starter: starter, caller: ctx}
+		r.nodeCalls, r.results = make([]nodeCall[T], len(p.Nodes)), make(chan *nodeCall[T], len(p.Nodes))
+		var cancel context.CancelFunc
+		r.ctx, cancel = context.WithCancel(ctx)
 		defer r.calls.Wait()
-		defer close(r.abandoned)
+		defer r.cancelStarted()
 		defer cancel()
 
 		for _, node := range slices.Sorted(maps.Keys(p.Unreached)) {
@@ -71,7 +80,7 @@ func Run[T any](ctx context.Context, p Plan, call func(ctx context.Context, node
 				return
 			}
 		}
-		if !r.callNodes(ctx, yield) {
+		if !r.callNodes(yield) {
 			return
 		}
 		skipped := wiring.Interrupted(ErrSkipped, r.stopCause())
@@ -85,49 +94,62 @@ func Run[T any](ctx context.Context, p Plan, call func(ctx context.Context, node
 
 type run[T any] struct {
 	Plan
-	call   func(context.Context, string) (T, error)
-	caller context.Context // done slightly before the calls' contexts, which derive from it
+	call    func(context.Context, string) (T, error)
+	starter Starter[T]
+	caller  context.Context // done slightly before ctx
+	ctx     context.Context // of the calls
 
-	started   int // the number of nodes that have been called
+	nodeCalls []nodeCall[T] // in the order of Nodes
+	started   int           // the number of nodes that have been called
+	batch     flush.Batch   // the connections to which starter has written
 	calls     sync.WaitGroup
-	results   chan Result[T]
-	released  chan struct{} // receives when the Watcher has finished with a node
-	abandoned chan struct{} // closed when no more results are read
+	results   chan *nodeCall[T] // has space for every node; nil means that the Watcher has finished with one
 
 	stopped atomic.Pointer[error] // the first reason why no further call may start
 }
 
 // callNodes returns false if yield returns false.
-func (r *run[T]) callNodes(ctx context.Context, yield func(Result[T]) bool) bool {
+func (r *run[T]) callNodes(yield func(Result[T]) bool) bool {
 	var nextBatch <-chan time.Time
-	if share := r.batchShare(ctx); share > 0 {
+	if share := r.batchShare(r.ctx); share > 0 {
 		ticker := time.NewTicker(share)
 		defer ticker.Stop()
 		nextBatch = ticker.C
 	}
 	running, watched := 0, 0 // each holds a slot
 	due := r.Parallel        // number of calls that must have started, even if no slot is free
+	done := r.ctx.Done()
 	for {
+		before := r.started
 		for r.hasMore() && (running+watched < r.Parallel || r.started < due) {
-			r.start(ctx, r.Nodes[r.started])
-			r.started++
+			r.startNext()
 			running++
+		}
+		if r.started > before {
+			runtime.Gosched() // lets concurrent callers share the writes
+			r.batch.Flush()
 		}
 		if running == 0 && !r.hasMore() {
 			return true
 		}
 		select {
-		case result := <-r.results:
+		case c := <-r.results:
+			if c == nil {
+				watched--
+				continue
+			}
 			running--
+			result := c.takeResult()
 			if !yield(result) {
 				return false
 			}
 			if r.Watcher != nil && r.Watcher.MayBeRunning(result.Err) && r.hasMore() {
-				r.watch(ctx, result.Node)
+				r.watch(r.ctx, result.Node)
 				watched++
 			}
-		case <-r.released:
-			watched--
+		case <-done:
+			r.cancelStarted()
+			done = nil
 		case <-nextBatch:
 			due += r.Parallel
 		}
@@ -141,10 +163,7 @@ func (r *run[T]) watch(ctx context.Context, node string) {
 		if err := r.Watcher.AwaitEnd(ctx, node); err != nil {
 			r.stop(fmt.Errorf("the query stopped because it cannot tell whether %s has finished: %v", node, err))
 		}
-		select {
-		case r.released <- struct{}{}:
-		case <-r.abandoned:
-		}
+		r.results <- nil
 	})
 }
 
@@ -158,16 +177,16 @@ func (r *run[T]) batchShare(ctx context.Context) time.Duration {
 	return time.Until(deadline) / time.Duration(batches)
 }
 
-func (r *run[T]) start(ctx context.Context, node string) {
+func (r *run[T]) startNext() {
+	c := &r.nodeCalls[r.started]
+	c.run, c.Node = r, r.Nodes[r.started]
+	r.started++
+	if c.tryStart() {
+		return
+	}
 	r.calls.Go(func() {
-		value, err := r.callWithTimeout(ctx, node)
-		if err != nil {
-			r.noteFailure(node) // record it here, because the loop may read other results first
-		}
-		select {
-		case r.results <- Result[T]{node, value, err}:
-		case <-r.abandoned:
-		}
+		c.setResult(r.callWithTimeout(r.ctx, c.Node))
+		r.results <- c
 	})
 }
 
