@@ -8,14 +8,15 @@ import (
 )
 
 // An outcome is the result of a received reliable message. Until the handler starts, any goroutine that received the
-// message may abort it. After that, only the worker may finish it.
+// message may abort it. After that, only the goroutine that runs the handler may finish it.
 type outcome struct {
 	begun bool          // the handler has started, or the message was aborted; guarded by Broadcaster.mu
 	done  chan struct{} // closed when err is set
 	err   error         // valid once done is closed
 }
 
-// accept handles a reliable broadcast that arrived by unicast, and returns its outcome to the sender.
+// accept handles a reliable broadcast that arrived by unicast, and returns its outcome to the sender. If the handler
+// is idle, it runs on the calling goroutine.
 func (b *Broadcaster) accept(ctx context.Context, from string, payload []byte) ([]byte, error) {
 	if !b.begin() {
 		return nil, errClosing
@@ -43,10 +44,12 @@ func (b *Broadcaster) accept(ctx context.Context, from string, payload []byte) (
 
 	out, first := b.claim(keyOf(&env))
 	if first {
-		j := &job{msg: b.message(env), ctx: ctx, out: out}
-		if err := b.queue.offer(j); err != nil {
-			b.refuse(j, err)
-		}
+		b.handleOrQueue(&job{msg: b.message(env), ctx: ctx, out: out})
+	}
+	select {
+	case <-out.done: // avoids ctx.Done, which may have to create a timer
+		return nil, out.err
+	default:
 	}
 	select {
 	case <-out.done:
@@ -59,6 +62,14 @@ func (b *Broadcaster) accept(ctx context.Context, from string, payload []byte) (
 		}
 	}
 	return nil, out.err
+}
+
+func (b *Broadcaster) handleOrQueue(j *job) {
+	if b.queue.tryTake(j) {
+		b.handle(j)
+	} else if err := b.queue.offer(j); err != nil {
+		b.refuse(j, err)
+	}
 }
 
 func (b *Broadcaster) checkReliable(env *codec.Envelope) error {
@@ -95,7 +106,7 @@ func (b *Broadcaster) claim(id key) (out *outcome, first bool) {
 }
 
 // tryBegin marks j as started, and returns false if it has expired or was aborted. After it returns true, only the
-// worker may finish j.
+// caller may finish j.
 func (b *Broadcaster) tryBegin(j *job) bool {
 	if j.out == nil {
 		return true

@@ -182,7 +182,8 @@ func TestExpiredInTheHandler(t *testing.T) {
 			time.Sleep(time.Minute)
 			return nil
 		}), Config{})
-		ctx, cancel := context.WithTimeout(context.Background(), time.Second)
+		hint(a.all, "x", "makes the next message wait for the worker")
+		ctx, cancel := context.WithTimeout(context.Background(), time.Minute+time.Second)
 		defer cancel()
 		payload := broadcastFrom(t, "x", 7, 1, "b")
 		if _, err := a.all.accept(ctx, "x", payload); !errors.Is(err, context.DeadlineExceeded) {
@@ -193,8 +194,8 @@ func TestExpiredInTheHandler(t *testing.T) {
 		if _, err := a.all.accept(context.Background(), "x", payload); err != nil {
 			t.Errorf("duplicate: %v", err)
 		}
-		if s := a.all.Stats(); s.Handled != 1 || s.Expired != 0 {
-			t.Errorf("got stats %+v, want Handled 1 and Expired 0", s)
+		if s := a.all.Stats(); s.Handled != 2 || s.Expired != 0 {
+			t.Errorf("got stats %+v, want Handled 2 and Expired 0", s)
 		}
 	})
 }

@@ -133,6 +133,8 @@ func checkReply(t *rapid.T, d delivery, start time.Duration, got error) {
 		allowed = append(allowed, errNotBegun)
 	case start+time.Second < d.timeout:
 		allowed = []error{d.result}
+	case start == 0: // the handler has run on the goroutine that replies
+		allowed = append(allowed, d.result)
 	}
 	if !slices.Contains(allowed, got) {
 		t.Fatalf("the reply to %+v is %v, want one of %v", d, got, allowed)
@@ -159,4 +161,47 @@ func TestSlowTopicDelaysNoOther(t *testing.T) {
 			t.Errorf("got %v and %d handled messages, want nil and 1", err, handled)
 		}
 	})
+}
+
+// A reliable message that finds the handler idle bypasses the worker, but must not overlap or overtake OnLagged.
+func TestOnLaggedRunsInTurnWithReliableMessages(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var events []string
+		run := func(name string) {
+			events = append(events, name)
+			time.Sleep(time.Second)
+			events = append(events, "done")
+		}
+		a := newNetwork(t).add("a", HandlerFunc(func(_ context.Context, m Message) error {
+			run(string(m.Body))
+			return nil
+		}), Config{OnLagged: func(int) { run("notice") }})
+		go a.all.accept(t.Context(), "x", broadcastFrom(t, "x", 7, 1, "first"))
+		synctest.Wait()
+		a.all.noteMissed("x", 1, errBusy)
+		time.Sleep(1500 * ms)
+		_, err := a.all.accept(t.Context(), "x", broadcastFrom(t, "x", 7, 2, "second"))
+		if want := []string{"first", "done", "notice", "done", "second", "done"}; err != nil || !slices.Equal(events, want) {
+			t.Errorf("got %q and %v, want %q and nil", events, err, want)
+		}
+	})
+}
+
+func TestHandlerContextIsDoneAfterTheHandler(t *testing.T) {
+	for _, asksEarly := range []bool{false, true} {
+		synctest.Test(t, func(t *testing.T) {
+			var kept context.Context
+			a := newNetwork(t).add("a", HandlerFunc(func(ctx context.Context, _ Message) error {
+				kept = ctx
+				if asksEarly {
+					return ctx.Err()
+				}
+				return nil
+			}), Config{})
+			_, err := a.all.accept(t.Context(), "x", broadcastFrom(t, "x", 7, 1, ""))
+			if err != nil || kept.Err() != context.Canceled {
+				t.Errorf("got %v, and a context with the error %v; want nil and context.Canceled", err, kept.Err())
+			}
+		})
+	}
 }

@@ -89,6 +89,7 @@ type queue struct {
 	waiting              load // the part of reliable that exceeds maxBytes
 	missed               int  // broadcasts that were missed since the worker last took a notice
 	missedAfter          int  // number of the last job that was admitted before the first of them
+	isNotifying          bool // the worker is passing a notice to Config.OnLagged
 	closed               bool
 
 	admitted, finished int // total numbers of jobs
@@ -117,6 +118,19 @@ func (q *queue) offer(j *job) error {
 		q.evict(evicted, errBusy)
 		q.finish(evicted)
 	}
+}
+
+// tryTake admits and takes j in one step if nothing is ahead of it, which saves the handoff to the worker.
+func (q *queue) tryTake(j *job) bool {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	l := q.laneLocked(&j.msg)
+	if q.closed || q.missed > 0 || q.isNotifying || l.line.isRunning || len(l.line.turns) > 0 {
+		return false
+	}
+	q.admitted++
+	j.lane, j.number, l.line.isRunning = l, q.admitted, true
+	return true
 }
 
 func (q *queue) admitOrEvict(j *job) (evicted *job, err error) {
@@ -230,14 +244,15 @@ func (q *queue) advanceNotice(j *job) {
 func (q *queue) take() (*job, bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
+	q.isNotifying = false
 	for !q.closed {
 		switch {
 		// Jobs from before a loss go first. Otherwise, a slow OnLagged would keep the queue full, and cause more losses.
 		case len(q.ready) > 0 && (q.missed == 0 || q.ready[0].turns[0].jobs[0].number <= q.missedAfter):
 			return q.nextLocked(), true
-		case q.missed > 0:
+		case q.missed > 0 && (q.isByTopic || q.lines[""] == nil || !q.lines[""].isRunning):
 			notice := &job{missed: q.missed}
-			q.missed = 0
+			q.missed, q.isNotifying = 0, true
 			return notice, true
 		}
 		q.hasWork.Wait()
@@ -276,6 +291,8 @@ func (q *queue) release(j *job) {
 	line.isRunning = false
 	if len(line.turns) > 0 {
 		q.ready = append(q.ready, line)
+	}
+	if len(line.turns) > 0 || q.missed > 0 {
 		q.hasWork.Signal()
 	}
 }

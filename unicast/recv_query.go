@@ -3,10 +3,10 @@ package unicast
 import (
 	"context"
 	"errors"
+	"slices"
 	"sync"
 
 	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/internal/limit/lru"
 	"github.com/parley-mesh/parley/internal/limit/timeout"
 	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/internal/wiring"
@@ -20,9 +20,17 @@ const (
 // queryTable records the state of the handlers that queries have started, so that a caller that has stopped waiting
 // for a reply can find out when the handler finishes. See protocol.HeaderQuery. The zero value is ready to use.
 type queryTable struct {
-	mu       sync.Mutex
-	running  map[queryKey]int // bounded by the number of running handlers
-	finished lru.Map[queryKey, string]
+	mu      sync.Mutex
+	running map[queryKey]int // bounded by the number of running handlers
+
+	// finished is a ring, in which next is the position to write. Polls are rare, so they search it.
+	finished []finishedQuery
+	next     int
+}
+
+type finishedQuery struct {
+	queryKey
+	state string
 }
 
 type queryKey struct{ from, id string }
@@ -85,7 +93,11 @@ func (t *queryTable) end(key queryKey, state string) {
 	if t.running[key] == 0 {
 		delete(t.running, key)
 	}
-	t.finished.Put(key, state, maxFinishedQueries)
+	if len(t.finished) < maxFinishedQueries {
+		t.finished = append(t.finished, finishedQuery{})
+	}
+	t.finished[t.next] = finishedQuery{key, state}
+	t.next = (t.next + 1) % maxFinishedQueries
 }
 
 func (t *queryTable) answer(_ context.Context, from string, id []byte) ([]byte, error) {
@@ -95,8 +107,12 @@ func (t *queryTable) answer(_ context.Context, from string, id []byte) ([]byte, 
 	if t.running[key] > 0 {
 		return []byte(protocol.QueryRunning), nil
 	}
-	if state, ok := t.finished.Peek(key); ok {
-		return []byte(state), nil
+	for _, part := range [][]finishedQuery{t.finished[:t.next], t.finished[t.next:]} {
+		for _, q := range slices.Backward(part) {
+			if q.queryKey == key {
+				return []byte(q.state), nil
+			}
+		}
 	}
 	return []byte(protocol.QueryUnknown), nil
 }
