@@ -55,8 +55,13 @@ func (n *Node) leftLongAgo(group string, a queries.Audience) []string {
 
 // namedAudience looks up nodes by name. It fails if one is unknown, so that a typo does not start half of a rollout.
 func (n *Node) namedAudience(ctx context.Context, names []string) (queries.Audience, error) {
+	areKnown := true
 	for _, name := range names {
-		_, _ = n.Cluster.Lookup(name, unicast.ServiceRep) // a leaf then asks its homes for all names in one round trip
+		_, err := n.Cluster.Lookup(name, unicast.ServiceRep) // a leaf then asks its homes for all names in one round trip
+		areKnown = areKnown && err == nil
+	}
+	if areKnown {
+		return queries.Audience{Nodes: names, Unreached: make(map[string]error)}, nil
 	}
 	a := queries.Audience{Unreached: make(map[string]error)}
 	for _, name := range names {

@@ -9,13 +9,17 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// admitAcked waits until the subscribers of topic have capacity for another Acked message. If the message is shed instead,
-// admitAcked returns nil and lists all of them as failed in r.
+// admitAcked waits until the subscribers of topic have capacity for another Acked message. If the message is shed
+// instead, admitAcked returns nil and lists all of them as failed in r.
 func (x *publisher) admitAcked(ctx context.Context, topic string, r *Receipt) *fanout.Call {
 	nodes, groups := x.knownReceivers(topic)
 	targets := slices.Concat(nodes, groups)
 	slices.Sort(targets)
-	call, err := x.limit.Admit(ctx, strings.Join(targets, ","), topic, targets, ackTimeout)
+	audience := "*" // large sets of subscribers overlap and change often, so they share one limit
+	if len(targets) <= fanout.DefaultParallel {
+		audience = strings.Join(targets, ",")
+	}
+	call, err := x.limit.Admit(ctx, audience, topic, targets, ackTimeout)
 	if err != nil {
 		r.Nodes, r.Groups = len(nodes), len(groups)
 		for _, target := range targets {

@@ -39,6 +39,7 @@ type Limit struct {
 type audience struct {
 	slots     slots.Pool
 	receivers lru.Map[string, *receiver]
+	size      int    // the most nodes that a call has had
 	slowest   string // the receiver that the latest call has awaited last
 }
 
@@ -57,13 +58,13 @@ type Call struct {
 	limit    *Limit
 	audience *audience
 	slot     slots.Slot
+	sent     time.Time
 	deadline time.Time
 	ahead    int // calls that were in flight when this one was admitted
 
 	nodes     []string
 	receivers []callee // in the order of nodes
 	awaited   int      // the slot is released when no awaited receiver is left
-
 }
 
 type callee struct {
@@ -89,7 +90,7 @@ func (l *Limit) Admit(ctx context.Context, audience, topic string, nodes []strin
 		return nil, l.refuse(a, topic, err)
 	}
 	slot.Sent = time.Now()
-	c := &Call{limit: l, audience: a, slot: slot, deadline: deadline, ahead: a.slots.Taken() - 1, nodes: nodes, receivers: make([]callee, len(nodes))}
+	c := &Call{limit: l, audience: a, slot: slot, sent: slot.Sent, deadline: deadline, ahead: a.slots.Taken() - 1, nodes: nodes, receivers: make([]callee, len(nodes))}
 	c.chooseAwaited()
 	return c, nil
 }
@@ -120,12 +121,13 @@ func (l *Limit) audience(name string) *audience {
 func (c *Call) chooseAwaited() {
 	c.limit.mu.Lock()
 	defer c.limit.mu.Unlock()
+	c.audience.size = max(c.audience.size, len(c.nodes))
 	paces := make([]time.Duration, 0, DefaultParallel)
 	for i, node := range c.nodes {
-		r, ok := c.audience.receivers.Get(node, 2*len(c.nodes))
+		r, ok := c.audience.receivers.Get(node, c.audience.size)
 		if !ok {
 			r = new(receiver)
-			c.audience.receivers.Put(node, r, 2*len(c.nodes))
+			c.audience.receivers.Put(node, r, c.audience.size)
 		}
 		c.receivers[i].receiver = r
 		if r.pace > 0 && !r.isHung {
@@ -159,7 +161,7 @@ func (c *Call) Finish(node string, isAnswered bool) {
 	if isAnswered {
 		// After a timeout, the interval since the last answer includes work that was wasted.
 		if r.overdueAt.Before(r.answeredAt) || r.pace == 0 {
-			r.measure(c.slot.Sent, now)
+			r.measure(c.sent, now)
 		}
 		r.answeredAt, r.isHung = now, false
 		c.slot.IsAnswered = true
@@ -183,11 +185,11 @@ func (c *Call) Finish(node string, isAnswered bool) {
 }
 
 func (c *Call) noteTimeoutLocked(node string, r callee) {
-	r.overdueAt, r.overdueSent = time.Now(), c.slot.Sent
+	r.overdueAt, r.overdueSent = time.Now(), c.sent
 	c.limit.overdue.Put(node, r.receiver, maxOverdue)
-	if time.Duration(c.ahead)*r.pace > c.deadline.Sub(c.slot.Sent)*3/4 {
+	if time.Duration(c.ahead)*r.pace > c.deadline.Sub(c.sent)*3/4 {
 		c.slot.IsBacklogged = c.slot.IsBacklogged || r.isAwaited && !r.isHung
-	} else if r.answeredAt.Before(c.slot.Sent) {
+	} else if r.answeredAt.Before(c.sent) {
 		r.isHung = true
 	}
 }
