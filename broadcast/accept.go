@@ -78,7 +78,7 @@ func (b *Broadcaster) checkReliable(env *codec.Envelope) error {
 		return fmt.Errorf("a %v is not a broadcast", env.Kind)
 	case len(env.Body) > b.cfg.MaxMessage:
 		return &codec.LimitError{What: "body", Size: len(env.Body), Limit: b.cfg.MaxMessage}
-	case env.ID.Instance() == b.inst && (env.From != b.self || !b.hasMessenger): // a node sends to itself only with the To method
+	case env.ID.Instance() == b.inst && env.From != b.self: // a node sends to itself only with the To method
 		return fmt.Errorf("message %v carries this node's own instance ID", env.ID)
 	}
 	return checkBroadcastFields(env)

@@ -170,9 +170,19 @@ func (n *scriptedNode) SendReserved(_ context.Context, node, _ string, _ []byte)
 	return errRefused
 }
 
-func (n *scriptedNode) SendReliable(_ context.Context, node string, _ []byte) error {
-	n.record(&n.sentTo, node)
-	return nil
+func (n *scriptedNode) IsOutdated(string) bool { return false }
+
+func (n *scriptedNode) GossipPort() wiring.GossipPort { return scriptedPort{fakePort{n.fakeNode}, n} }
+
+// scriptedPort reaches the members without a Messenger, which have no Broadcaster either.
+type scriptedPort struct {
+	fakePort
+	scripted *scriptedNode
+}
+
+func (p scriptedPort) Call(_ context.Context, node string, _ []byte) ([]byte, error) {
+	p.scripted.record(&p.scripted.sentTo, node)
+	return nil, wiring.ErrNoConsumer
 }
 
 // RequestReserved replies with the nodes that are down. The list is deliberately wrong: it also has the live nodes

@@ -2,7 +2,6 @@ package broadcast
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"log/slog"
 	"time"
@@ -91,40 +90,29 @@ func (b *Broadcaster) verify(l *signedEnvelope, to ...[]byte) error {
 // maxSkew is how far a sender's clock may be behind a receiver's without its gossip being rejected as too old.
 const maxSkew = 5 * time.Minute
 
-var errForgotten = errors.New("possible replay: later messages from the same sender are no longer remembered")
+// replayTime is the age at which a best-effort message is rejected.
+const replayTime = retention + maxSkew
 
 // verifyGossip checks the signature, unless the connection has authenticated the sender. It also rejects old messages,
-// which could be duplicates or replays.
-func (b *Broadcaster) verifyGossip(l *signedEnvelope) error {
+// which could be replays.
+func (b *Broadcaster) verifyGossip(l *signedEnvelope, now time.Time) error {
 	if l.peer == nil {
 		if err := b.verify(l); err != nil {
 			return err
 		}
 	}
-	age := time.Since(time.Unix(0, int64(l.env.ID.Seq()))) // sequence numbers are timestamps; see nextID
-	var err error
-	switch {
-	case b.identity != nil && age > maxRecentAge+maxSkew:
-		err = fmt.Errorf("sent %v ago by the local clock: the message is a replay, or a clock is wrong", age.Round(time.Second))
+	if age := now.Sub(sentAt(l.env.ID)); b.identity != nil && age > replayTime {
 		b.sendClockNotice(l.env.From)
-	case b.mayBeForgotten(&l.env):
-		err = errForgotten
-	default:
-		return nil
+		b.count(&b.stats.Old, 1)
+		return fmt.Errorf("sent %v ago by the local clock: the message is a replay, or a clock is wrong", age.Round(time.Second))
 	}
-	b.count(&b.stats.Old, 1)
-	return err
+	return nil
 }
 
-// mayBeForgotten reports whether a best-effort message is too old to determine whether it is a duplicate.
-func (b *Broadcaster) mayBeForgotten(env *codec.Envelope) bool {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return b.seen.isOld(keyOf(env), b.identity != nil)
-}
+// sentAt returns when a message was sent, by its sender's clock; see nextID.
+func sentAt(id codec.ID) time.Time { return time.Unix(0, int64(id.Seq())) }
 
-// connectedPeer returns the authenticated sender of a unicast call, or nil. ctx must be the context passed to the
-// Reserve handler.
+// connectedPeer returns the authenticated sender of the call whose context is ctx, or nil.
 func (b *Broadcaster) connectedPeer(ctx context.Context) *identity.Peer {
 	if b.identity == nil {
 		return nil

@@ -1,44 +1,45 @@
 package broadcast
 
 import (
+	"bytes"
+	"context"
 	"errors"
 	"fmt"
 	"log/slog"
+	"strconv"
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/identity"
 )
 
-// This file receives best-effort messages. A message arrives by gossip, in a state exchange (besteffort_exchange.go),
-// or directly (direct_receive.go). In each case, process deduplicates it and passes it to the handler.
+// maxSeals is the number of carriers whose last seal a node remembers, at least.
+const maxSeals = 2048
 
-// A message's carrier is the instance ID of the node that sent it directly to this node, or gossiped if it arrived by
-// gossip.
-const gossiped uint64 = 0
-
-// A route describes how a message arrived. The zero value means gossip.
-type route struct {
-	carrier   uint64
-	isInOrder bool // the carrier sends its messages in order
-	isCatchUp bool // the message arrived in a state exchange
+// An arrival is a best-effort message on its way into the ledger.
+type arrival struct {
+	signedEnvelope
+	payload []byte
+	number  uint64    // 0 if the sender is outdated
+	born    time.Time // when it was broadcast, by the local clock
+	isFed   bool      // it comes from a feed or a home, which will also send the next one
 }
 
-func parseGossip(payload []byte, sealed bool) (signedEnvelope, error) {
-	l, err := parseSigned(payload, sealed, MaxGossip)
-	if err != nil {
-		return l, err
+func parseGossip(payload []byte, sealed bool) (m arrival, err error) {
+	m.payload = payload
+	m.signedEnvelope, err = parseSigned(payload, sealed, MaxGossip)
+	switch {
+	case err != nil:
+		return m, err
+	case m.env.Kind != codec.KindGossip:
+		return m, fmt.Errorf("a %v is not gossip", m.env.Kind)
+	case len(payload) > maxBatchedMessage+codec.SealedOverhead:
+		return m, &codec.LimitError{What: "signed message", Size: len(payload), Limit: maxBatchedMessage}
 	}
-	return l, checkGossip(&l.env)
-}
-
-func checkGossip(env *codec.Envelope) error {
-	if env.Kind != codec.KindGossip {
-		return fmt.Errorf("a %v is not gossip", env.Kind)
+	if number := m.env.Headers.Get(numberHeader); number != "" {
+		m.number, err = strconv.ParseUint(number, 10, numberBits)
 	}
-	if len(env.Body) > MaxGossip {
-		return &codec.LimitError{What: "body", Size: len(env.Body), Limit: MaxGossip}
-	}
-	return checkBroadcastFields(env)
+	return m, errors.Join(err, checkBroadcastFields(&m.env))
 }
 
 func checkBroadcastFields(env *codec.Envelope) error {
@@ -48,154 +49,157 @@ func checkBroadcastFields(env *codec.Envelope) error {
 	return checkTopic(env.Topic)
 }
 
-// receive handles a payload from the cluster. It does not block.
-func (b *Broadcaster) receive(payload []byte) { b.receivePayload(payload, false) }
-
-// receiveDirect is like receive, for a payload that was addressed to this node and so needs no relaying.
-func (b *Broadcaster) receiveDirect(payload []byte) { b.receivePayload(payload, true) }
-
-func (b *Broadcaster) receivePayload(payload []byte, isDirect bool) {
-	if isDirectFormat(payload) {
-		b.receivePacket(payload)
+// receive handles a payload from a datagram, a memberlist stream or a home. It does not block.
+func (b *Broadcaster) receive(payload []byte, isGossip bool) {
+	if token, ok := parseAck(payload); ok {
+		b.outgoing.acks.arrived(token)
+		return
+	}
+	if bytes.HasPrefix(payload, []byte{batchMagic}) {
+		b.receiveDatagram(payload)
 		return
 	}
 	l, err := parseSigned(payload, b.identity != nil, max(b.cfg.MaxMessage, MaxGossip))
-	switch {
-	case err != nil:
-	case l.env.Kind == codec.KindBroadcast:
-		err = b.receiveUnacked(&l)
-	case isDirect: // forwarded by a home
-		err = b.receiveBestEffort(&l, payload, route{carrier: l.env.ID.Instance(), isInOrder: true})
-	default:
-		err = b.receiveBestEffort(&l, payload, route{})
-	}
-	if err != nil {
-		b.reportInvalid("gossip", l.env.From, err)
-	}
-}
-
-func (b *Broadcaster) receiveUnacked(l *signedEnvelope) error {
-	if b.hasMessenger {
-		return errNotAcked
-	}
-	if err := b.checkReliable(&l.env); err != nil {
-		return err
-	}
-	if err := b.verify(l, []byte(b.self)); err != nil {
-		return err
-	}
-	b.enqueueUnacked(l)
-	return nil
-}
-
-func (b *Broadcaster) receiveBestEffort(l *signedEnvelope, payload []byte, by route) error {
-	if err := checkGossip(&l.env); err != nil {
-		return err
-	}
-	if by.carrier != gossiped || b.carrierOf(keyOf(&l.env)) == gossiped {
-		_, err := b.process(l, payload, 0, by)
-		return err
-	}
-	// The message already arrived directly, but its sender has since fallen back to gossip to reach another member.
-	// Relay it anyway, or the gossip would die out.
-	if err := b.verify(l); err != nil {
-		return err
-	}
-	b.mu.Lock()
-	b.seen.update(keyOf(&l.env), gossiped)
-	b.recent.add(time.Now(), payload)
-	b.mu.Unlock()
-	b.count(&b.stats.GossipDuplicates, 1)
-	b.relay(payload, true)
-	return nil
-}
-
-func (b *Broadcaster) process(l *signedEnvelope, payload []byte, age time.Duration, by route) (isNew bool, err error) {
-	if b.isKnown(&l.env) {
-		return false, nil
-	}
-	if err := b.verifyGossip(l); err != nil {
-		return false, err
-	}
-	if !b.markSeen(&l.env, payload, age, by) {
-		return false, nil
-	}
-	switch {
-	case by.carrier == gossiped && by.isCatchUp && b.sendsDirectly():
-		// A state can hold far more messages than gossip can carry. Gossip a message only if its sender is gone,
-		// because a live sender retransmits lost messages itself.
-		b.deps.direct.ForwardToLeaves(payload)
-		if !b.deps.direct.DirectPeers().ByInstance[l.env.ID.Instance()].IsAlive {
-			b.deps.direct.GossipAgain(payload)
-		}
-	case by.carrier == gossiped:
-		b.relay(payload, true)
-	case b.deps.direct != nil:
-		b.deps.direct.ForwardToLeaves(payload)
-	case b.identity != nil:
-		// With a custom Gossip, this node can reach any leaves that it hosts only by gossip. Apply the rate limit,
-		// because direct broadcasts may far exceed it.
-		b.relay(payload, false)
-	}
-	if b.mayDeliver(l) {
-		b.deliver(l)
-	}
-	return true, nil
-}
-
-func (b *Broadcaster) carrierOf(k key) uint64 {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	carrier, _ := b.seen.get(k)
-	return carrier
-}
-
-func (b *Broadcaster) isKnown(env *codec.Envelope) bool {
-	if env.ID.Instance() == b.inst {
-		return true // this node's own message, relayed back
-	}
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	_, seen := b.seen.get(keyOf(env))
-	if seen {
-		b.count(&b.stats.GossipDuplicates, 1)
-	}
-	return seen
-}
-
-// markSeen records a message as seen. It returns false if a duplicate was recorded concurrently.
-func (b *Broadcaster) markSeen(env *codec.Envelope, payload []byte, age time.Duration, by route) bool {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	k := keyOf(env)
-	if _, seen := b.seen.get(k); seen {
-		b.count(&b.stats.GossipDuplicates, 1)
-		return false
-	}
-	b.seen.put(k, by)
-	recent := &b.recentDirect
-	if by.carrier == gossiped {
-		recent = &b.recent
-	}
-	recent.add(time.Now().Add(-age), payload)
-	b.count(&b.stats.GossipReceived, 1)
-	return true
-}
-
-// relay gossips a message onward. Receivers must do this because memberlist spreads a message only from its
-// originator, to about a dozen nodes. The rate limit applies unless isExempt is set.
-func (b *Broadcaster) relay(payload []byte, isExempt bool) {
-	if err := b.gossip.Gossip(payload, isExempt); err != nil {
-		b.count(&b.stats.RelaysDropped, 1)
-		b.log.Warn("cannot relay gossip", slog.Any("err", err))
+	if err == nil && l.env.Kind == codec.KindBroadcast {
+		b.receiveUnacked(&l)
 		return
 	}
-	b.count(&b.stats.GossipRelayed, 1)
+	in := intake{b: b, now: time.Now(), isFed: true}
+	in.take(payload, 0)
+	in.finish()
+	if isGossip && b.port.Peers().IsCarrier {
+		b.carry(&in)
+	}
+}
+
+func (b *Broadcaster) receiveDatagram(batch []byte) {
+	in := intake{b: b, now: time.Now(), isFed: true}
+	header, err := in.takeBatch(batch)
+	if err != nil || header.token == 0 {
+		return
+	}
+	b.outgoing.noteDatagram()
+	if carrier, ok := b.port.Peers().ByInstance[header.carrier]; ok {
+		_ = b.port.SendPacket(carrier, encodeAck(header.token)) // if the acknowledgment is lost, the carrier retries
+	}
+}
+
+// answer handles a call to the gossip port.
+func (b *Broadcaster) answer(ctx context.Context, from string, request []byte) ([]byte, error) {
+	if !b.begin() {
+		return nil, errClosing
+	}
+	defer b.running.Done()
+	switch {
+	case bytes.HasPrefix(request, []byte{batchMagic}):
+		return nil, b.answerBatch(ctx, from, request)
+	case bytes.HasPrefix(request, []byte{fetchMagic}):
+		return b.answerFetch(request)
+	}
+	return nil, b.acceptWithoutMessenger(ctx, from, request)
+}
+
+func (b *Broadcaster) answerBatch(ctx context.Context, from string, batch []byte) error {
+	in := intake{b: b, now: time.Now(), isFed: true, from: from, connected: b.connectedPeer(ctx)}
+	header, err := in.takeBatch(batch)
+	switch {
+	case err != nil:
+		return malformed("batch of broadcasts rejected: %v", err)
+	case header.token == handoverToken:
+		return b.takeOver(ctx, &in)
+	}
+	return nil
+}
+
+// An intake verifies, deduplicates and delivers best-effort messages that have arrived together.
+type intake struct {
+	b         *Broadcaster
+	now       time.Time
+	isFed     bool
+	from      string         // the node at the other end of the connection, if there is one
+	connected *identity.Peer // that node, if it is authenticated
+
+	fresh               []logEntry // the messages that were new to this node
+	skipped             int        // those of fresh that were sent before Open
+	duplicates, invalid int
+}
+
+// takeBatch takes the messages of a batch, and finishes. A rejected message does not fail the batch, because the
+// carrier would only resend it.
+func (in *intake) takeBatch(batch []byte) (batchHeader, error) {
+	b := in.b
+	defer in.finish()
+	r, err := openBatch(batch)
+	if err != nil {
+		b.reportInvalid("batch of broadcasts", in.from, err)
+		return batchHeader{}, err
+	}
+	base, _ := b.seals.Get(r.carrier, maxSeals)
+	if err := r.useBase(base); err != nil {
+		return batchHeader{}, err // the carrier resends the batch with the full certificate
+	}
+	for r.more() {
+		payload, age, err := r.next()
+		if err != nil {
+			b.reportInvalid("batch of broadcasts", in.from, err)
+			return batchHeader{}, err
+		}
+		in.take(payload, age)
+	}
+	if in.isFed && len(r.seal) > 0 {
+		b.seals.Put(r.carrier, r.seal, maxSeals)
+	}
+	return r.batchHeader, nil
+}
+
+func (in *intake) take(payload []byte, age time.Duration) {
+	b := in.b
+	m, err := parseGossip(payload, b.identity != nil)
+	m.born, m.isFed = in.now.Add(-age), in.isFed
+	if in.connected != nil && in.connected.Name == m.env.From {
+		m.peer = in.connected
+	}
+	if err == nil && m.peer == nil && b.ledger.has(&m) { // saves checking the signature
+		in.duplicates++
+		return
+	}
+	if err == nil {
+		err = b.verifyGossip(&m.signedEnvelope, in.now)
+	}
+	if err != nil {
+		in.invalid++
+		b.reportInvalid("gossip", m.env.From, err)
+		return
+	}
+	entry, isNew := b.ledger.add(&m)
+	if !isNew {
+		in.duplicates++
+		return
+	}
+	in.fresh = append(in.fresh, entry)
+	if m.born.Before(b.opened) {
+		in.skipped++
+		return
+	}
+	b.deliver(&m.signedEnvelope)
+}
+
+func (in *intake) finish() {
+	b := in.b
+	b.count(&b.stats.GossipReceived, len(in.fresh)-in.skipped)
+	b.count(&b.stats.Skipped, in.skipped)
+	b.count(&b.stats.GossipDuplicates, in.duplicates)
+	payloads := make([][]byte, len(in.fresh))
+	for i, e := range in.fresh {
+		payloads[i] = e.payload
+	}
+	b.port.ForwardToLeaves(payloads...)
 }
 
 func (b *Broadcaster) deliver(l *signedEnvelope) {
 	env := &l.env
-	if b.handler == nil || env.From == b.self { // this node sent the message before it restarted
+	isOwn := env.From == b.self // this node sent the message before it restarted
+	if !b.mayDeliver(l) || b.handler == nil || isOwn {
 		return
 	}
 	m := Message{ID: env.ID, From: env.From, Topic: env.Topic, Body: append([]byte(nil), env.Body...), Proven: l.peer != nil}

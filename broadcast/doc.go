@@ -29,26 +29,22 @@
 //
 // # Reliable broadcasts
 //
-// [Broadcaster.Reliable] sends the message to each live member by unicast, and returns when each has responded
-// or failed. The [Receipt] lists the result for each of them, as well as the members that were down.
+// [Broadcaster.Reliable] sends the message to each live member, and returns when each has responded or failed. The
+// [Receipt] lists the result for each of them, as well as the members that were down. It uses the Messenger if both
+// nodes have one, and otherwise the gossip port, so a program needs only this package and package cluster.
 //
 // # Best-effort broadcasts
 //
-// [Broadcaster.BestEffort] is for hints such as cache invalidation. It sends the message directly to each member
-// in the background, and homes forward it to their leaves. Each node handles it at most once, in no particular
-// order. If the sender cannot reach a member or stops, other nodes pass the message on. A member that was cut off
-// catches up on the last two minutes, up to 8 MiB from each sender that is still running.
+// [Broadcaster.BestEffort] is for hints such as cache invalidation. It sends the message to each member in the
+// background, and homes forward it to their leaves. A leaf or an observer hands the message to one member, which does
+// the same. Each node handles it at most once, in no particular order.
 //
 // A node can send up to 10,000 messages per second, or 200,000 divided by the number of nodes if that is less.
 // A call that exceeds the limit, or what the node's network can carry, fails and queues nothing.
 //
-// The message is gossiped instead if the node has more than 100 other members, if the node is a leaf or an
-// observer, or if Open was given a custom Gossip or no Messenger. The whole cluster then shares a small amount of
-// bandwidth: about ten 200-byte messages per second.
-//
-// A node does not receive messages that were sent before it started; its first state exchange only marks them
-// as seen. Likewise, state exchanges do not deliver messages that were sent before the Broadcaster was opened.
-// A Broadcaster that replaces another on the same node may receive gossip from the last second or two again.
+// Members keep the messages of the last two minutes, up to 8 MiB. A node fetches from them what it lacks, for example
+// because it was cut off or the sender has crashed. It counts the rest, and reports their number to [Config.OnLagged].
+// A node neither receives nor counts messages that were sent before its Broadcaster was opened.
 //
 // In a secured cluster, a message that is more than seven minutes old by the receiver's clock is rejected as a
 // replay. Broadcasts from a node whose clock is more than five minutes behind may therefore be dropped.
@@ -56,17 +52,16 @@
 //
 // # Receiving
 //
-// Both kinds of broadcast go to the same [Handler], on a single goroutine and in order of arrival. A node does
-// not receive its own broadcasts, unless it is a member of the group passed to To. After a sender restarts, a
-// node with a Messenger drops late reliable messages from the old instance once it has received one from the
-// new instance.
+// Both kinds of broadcast go to the same [Handler], on a single goroutine. Each sender has one queue for each kind,
+// and the queues are served in turn. A node does not receive its own broadcasts, unless it is a member of the group
+// passed to To. After a sender restarts, a node drops late reliable messages from the old instance once it has received
+// one from the new instance.
 //
-// The handler's queue holds 16,384 messages and 8 MiB, or four messages of the maximum size if that is larger.
-// When the queue is full:
+// The queues together hold 16,384 messages and 8 MiB, or four messages of the maximum size if that is larger. When
+// they are full, the longest queue gives way:
 //
-//   - Best-effort messages are dropped and counted.
+//   - Best-effort messages are dropped, counted, and reported to [Config.OnLagged].
 //   - Up to 256 reliable messages wait for space, and any more are rejected as busy.
 //
-// The last quarter of each limit is reserved for senders that use less than a quarter. A reliable message that
-// is still queued when its sender's deadline passes is rejected without being handled.
+// A reliable message that is still queued when its sender's deadline passes is rejected without being handled.
 package broadcast

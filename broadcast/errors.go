@@ -18,8 +18,6 @@ var (
 	// ErrReservedTopic means that the topic starts with '$', which is reserved for Parley. It is the same
 	// value as unicast.ErrReservedTopic.
 	ErrReservedTopic = pattern.ErrReserved
-	// ErrNoSender means that Open was called without a Sender, so reliable broadcasts are unavailable.
-	ErrNoSender = errors.New("opened without a sender, so only best-effort broadcasts are available")
 	// ErrAlone means that a reliable broadcast had no recipient, because no other member is alive, or
 	// the others are all shutting down. A program that may run as a single node can ignore it.
 	ErrAlone = errors.New("no other member is alive")
@@ -38,7 +36,7 @@ func (closedError) Is(target error) bool { return target == net.ErrClosed }
 type PartialError struct {
 	ID      codec.ID // identifies the message
 	Handled int      // members whose handler returned nil
-	Written int      // members that were sent the message but have no Messenger to acknowledge it
+	Written int      // members that were sent the message but confirm nothing; see Receipt.Written
 	// Failed holds the errors by member name, and is never empty. If all recipients were counted in Written, it lists
 	// those members.
 	Failed map[string]error
@@ -107,12 +105,12 @@ func isNoListener(err error) bool {
 }
 
 var (
-	errNoHandler   = errors.New("no handler")
-	errUnconfirmed = errors.New("the node has no Messenger, so it cannot acknowledge (start it with parley.Start or unicast.Listen)")
+	errUnconfirmed = errors.New("the node does not confirm broadcasts; call broadcast.Open on it or, if it has, upgrade it")
 
-	errClosing  = &refusal{codec.StatusClosing, "the node's broadcaster is closing"}
-	errBusy     = &refusal{codec.StatusBusy, "the node's broadcast queue is full"}
-	errNotBegun = &refusal{codec.StatusBusy, "not started before the deadline"}
+	errNoHandler = &refusal{codec.StatusNoHandler, "the node does not handle broadcasts; pass a handler to broadcast.Open"}
+	errClosing   = &refusal{codec.StatusClosing, "the node's broadcaster is closing"}
+	errBusy      = &refusal{codec.StatusBusy, "the node's broadcast queue is full"}
+	errNotBegun  = &refusal{codec.StatusBusy, "not started before the deadline"}
 
 	errOvertaken = &refusal{codec.StatusBusy, "superseded by a broadcast that the sender sent after a restart"}
 	errForbidden = &refusal{codec.StatusForbidden, "the node's policy does not allow the broadcast"}

@@ -17,12 +17,14 @@ type broadcasterAPI struct{ b *Broadcaster }
 
 type broadcasterFriend = friend.Field[broadcasterAPI]
 
-// ReleaseMessenger stops sending direct broadcasts through the Messenger, so that a hung member cannot delay the
-// Messenger's shutdown. It first gives the members time to acknowledge. Any remaining messages are sent to the gossip
-// port.
-func (a broadcasterAPI) ReleaseMessenger(ctx context.Context) {
-	a.b.outgoing.drain(ctx)
-	a.b.outgoing.stopCalls()
+// AwaitCarrier waits until a member has acknowledged the best-effort messages that were accepted so far. It returns
+// false if ctx is done first, or no member responds for a few seconds.
+func (a broadcasterAPI) AwaitCarrier(ctx context.Context) bool {
+	o := a.b.outgoing
+	target := o.drain(ctx)
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	return o.confirmed >= target
 }
 
 // Audience returns the nodes that a query addresses: the members of group, or all members, including this node, if

@@ -90,7 +90,7 @@ func TestHandlerRunsInOrderAndOnlyWhileTheSenderWaits(outer *testing.T) {
 			for i, d := range deliveries {
 				env := codec.Envelope{Kind: codec.KindGossip, ID: codec.NewID(7, uint64(i+1)), From: "x", Topic: d.topic, Body: fmt.Append(nil, i)}
 				if d.timeout == 0 {
-					a.all.receive(encode(outer, env))
+					a.post(encode(outer, env))
 					continue
 				}
 				env.Kind = codec.KindBroadcast

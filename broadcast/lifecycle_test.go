@@ -67,7 +67,7 @@ func TestClose(t *testing.T) {
 		if _, err := a.all.accept(context.Background(), "x", nil); err != errClosing {
 			t.Errorf("after Close: got %v, want errClosing", err)
 		}
-		if a.receive != nil || a.reserved != nil {
+		if a.consumer != nil || a.reserved != nil {
 			t.Error("the Broadcaster is still attached after Close")
 		}
 	})
@@ -102,7 +102,6 @@ func TestReopenedBroadcasterSkipsOldMessages(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newNetwork(t)
 		a, b := n.add("a", nil, Config{}), n.add("b", nil, Config{})
-		b.exchange("a") // b would skip any messages that it received in its first exchange
 		send := func(body string) {
 			time.Sleep(time.Second)
 			if err := a.all.BestEffort("t", []byte(body)); err != nil {
@@ -114,18 +113,17 @@ func TestReopenedBroadcasterSkipsOldMessages(t *testing.T) {
 		send("once")
 		b.all.Close()
 		b.open(b.got, Config{})
-		n.partitioned = func(string, string) bool { return true }
+		b.setFailed(true)
 		send("while cut")
-		n.partitioned = nil
 		for range 2 {
-			b.exchange("a")
-			synctest.Wait()
+			a.offerTo(b)
+			time.Sleep(10 * time.Second)
 		}
 		if got := b.got.bodies(); !slices.Equal(got, []string{"once", "while cut"}) {
 			t.Errorf("got %q, want each of the two messages once", got)
 		}
-		if s := b.all.Stats(); s.Skipped != 1 || s.CaughtUp != 1 {
-			t.Errorf("got stats %+v, want Skipped 1 and CaughtUp 1", s)
+		if s := b.all.Stats(); s.Dropped != 0 || s.CaughtUp != 1 {
+			t.Errorf("got stats %+v, want Dropped 0 and CaughtUp 1", s)
 		}
 	})
 }
@@ -148,7 +146,7 @@ func TestOpenFails(t *testing.T) {
 		b.Close()
 		t.Error("a second Open succeeded")
 	}
-	if a.receive == nil || a.reserved == nil {
+	if a.consumer == nil || a.reserved == nil {
 		t.Error("the failed Open detached the first")
 	}
 	// If the topic is already reserved, Open undoes what it has attached.
@@ -162,7 +160,7 @@ func TestOpenFails(t *testing.T) {
 		b.Close()
 		t.Error("Open succeeded although the topic is reserved")
 	}
-	if c.receive != nil || c.reserved == nil {
+	if c.consumer != nil || c.reserved == nil {
 		t.Error("the failed Open did not leave things as they were")
 	}
 }

@@ -14,20 +14,21 @@ import (
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/protocol"
+	"github.com/parley-mesh/parley/internal/wiring"
 )
 
-// A network is an in-memory cluster. Gossip goes to random members, may be lost, and arrives out of order, and links
-// can be partitioned. State exchanges (push/pull) happen only when the test calls exchange.
+// A network is an in-memory cluster, whose links can be partitioned. port_test.go has the gossip ports of its nodes.
+// They compare their digests only when a Broadcaster or the test asks for it.
 type network struct {
 	t           testingT
-	copies      int                    // random members that one Gossip call reaches; 0 means all
-	loss        float64                // fraction of the copies that are lost
 	partitioned func(a, b string) bool // reports whether a link is partitioned; nil if none is
 
 	mu    sync.Mutex
 	rand  *rand.Rand
 	nodes map[string]*fakeNode
 	order []string
+	peers map[*fakeNode]*wiring.GossipPeers // by the node that sees them
+	sent  []transmission
 }
 
 type testingT interface {
@@ -37,7 +38,7 @@ type testingT interface {
 }
 
 func newNetwork(t testingT) *network {
-	return &network{t: t, rand: rand.New(rand.NewPCG(1, 2)), nodes: make(map[string]*fakeNode)}
+	return &network{t: t, rand: rand.New(rand.NewPCG(1, 2)), nodes: make(map[string]*fakeNode), peers: make(map[*fakeNode]*wiring.GossipPeers)}
 }
 
 // A fakeNode is one member. It is the Gossip and the Sender of a Broadcaster.
@@ -51,20 +52,13 @@ type fakeNode struct {
 	mailbox bool               // fixed before open
 	id      *identity.Identity // fixed before open; nil if names are not authenticated
 
+	portState
+
 	mu              sync.Mutex
-	gossipErr       error // returned by Gossip
 	down            bool
-	inbox           [][]byte
-	gossiped        int // Gossip calls, relays included
-	arrived         chan struct{}
-	receive         func([]byte)
-	state           func() []byte
-	merge           func([]byte, bool)
-	fresh           bool
 	reserved, clock func(context.Context, string, []byte) ([]byte, error)
 
-	pumping sync.WaitGroup
-	stop    chan struct{}
+	answering sync.WaitGroup
 }
 
 var (
@@ -103,13 +97,13 @@ func (n *network) member(name string) *fakeNode {
 	defer n.mu.Unlock()
 	f := &fakeNode{
 		net: n, name: name, instance: n.rand.Uint64() | 1, got: &recorder{},
-		mailbox: true, fresh: true, arrived: make(chan struct{}, 1), stop: make(chan struct{}),
+		mailbox: true,
 	}
 	if n.nodes[name] == nil {
 		n.order = append(n.order, name)
 	}
 	n.nodes[name] = f
-	f.pumping.Go(f.pump)
+	clear(n.peers)
 	n.t.Cleanup(f.close)
 	return f
 }
@@ -129,14 +123,7 @@ func (f *fakeNode) close() {
 	if f.all != nil {
 		f.all.Close()
 	}
-	f.mu.Lock()
-	defer f.pumping.Wait()
-	defer f.mu.Unlock()
-	select {
-	case <-f.stop:
-	default:
-		close(f.stop)
-	}
+	f.answering.Wait()
 }
 
 // reach returns the named member, if it is reachable from f.
@@ -162,7 +149,7 @@ func (f *fakeNode) setDown() {
 	f.down = true
 }
 
-func (f *fakeNode) peers() []string {
+func (f *fakeNode) others() []string {
 	f.net.mu.Lock()
 	defer f.net.mu.Unlock()
 	return slices.DeleteFunc(slices.Clone(f.net.order), func(name string) bool {
@@ -175,104 +162,12 @@ func (f *fakeNode) Identity() *identity.Identity { return f.id }
 func (f *fakeNode) Name() string     { return f.name }
 func (f *fakeNode) Instance() uint64 { return f.instance }
 
-func (f *fakeNode) Gossip(payload []byte, relay bool) error {
-	f.mu.Lock()
-	f.gossiped++
-	err := f.gossipErr
-	f.mu.Unlock()
-	if err != nil {
-		return err
-	}
-	peers := f.peers()
-	f.net.mu.Lock()
-	f.net.rand.Shuffle(len(peers), func(i, j int) { peers[i], peers[j] = peers[j], peers[i] })
-	if f.net.copies > 0 {
-		peers = peers[:min(f.net.copies, len(peers))]
-	}
-	peers = slices.DeleteFunc(peers, func(string) bool { return f.net.rand.Float64() < f.net.loss })
-	f.net.mu.Unlock()
-	for _, name := range peers {
-		if to, ok := f.reach(name); ok {
-			to.post(payload)
-		}
-	}
-	return nil
-}
-
-// post inserts a copy of payload at a random position in the inbox.
-func (f *fakeNode) post(payload []byte) {
-	f.net.mu.Lock()
-	at := f.net.rand.Float64()
-	f.net.mu.Unlock()
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	f.inbox = slices.Insert(f.inbox, int(at*float64(len(f.inbox)+1)), bytes.Clone(payload))
-	select {
-	case f.arrived <- struct{}{}:
-	default:
-	}
-}
-
-// pump delivers the inbox on one goroutine, as the cluster does.
-func (f *fakeNode) pump() {
-	for {
-		f.mu.Lock()
-		if len(f.inbox) > 0 && f.receive != nil {
-			payload, receive := f.inbox[0], f.receive
-			f.inbox = f.inbox[1:]
-			f.mu.Unlock()
-			receive(payload)
-			continue
-		}
-		f.mu.Unlock()
-		select {
-		case <-f.arrived:
-		case <-f.stop:
-			return
-		}
-	}
-}
-
-func (f *fakeNode) AttachGossip(receive func([]byte), state func() []byte, merge func([]byte, bool)) (func(), error) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	if f.receive != nil {
-		return nil, errors.New("gossip is attached already")
-	}
-	f.receive, f.state, f.merge = receive, state, merge
-	return func() {
-		f.mu.Lock()
-		defer f.mu.Unlock()
-		f.receive, f.state, f.merge = nil, nil, nil
-	}, nil
-}
-
-// exchange performs a push/pull with the named member, and reports whether it was reachable.
-func (f *fakeNode) exchange(name string) bool {
-	to, ok := f.reach(name)
-	if !ok {
-		return false
-	}
-	ours, theirs := f.state(), to.state()
-	to.mergeFrom(ours)
-	f.mergeFrom(theirs)
-	return true
-}
-
-func (f *fakeNode) mergeFrom(state []byte) {
-	f.mu.Lock()
-	fresh, merge := f.fresh, f.merge
-	f.fresh = false
-	f.mu.Unlock()
-	merge(bytes.Clone(state), fresh)
-}
-
 func (f *fakeNode) Recipients(service string) map[string]bool {
 	if service != "unicast-rep" {
 		panic("asked for service " + service)
 	}
 	r := make(map[string]bool)
-	for _, name := range f.peers() {
+	for _, name := range f.others() {
 		if to, ok := f.reach(name); ok {
 			r[name] = to.mailbox
 		}
@@ -289,15 +184,6 @@ func (f *fakeNode) WaitForNode(ctx context.Context, node string, services ...str
 		return nil
 	}
 	return context.Cause(ctx)
-}
-
-func (f *fakeNode) SendReliable(ctx context.Context, node string, payload []byte) error {
-	to, ok := f.reach(node)
-	if !ok {
-		return errDown
-	}
-	to.post(payload)
-	return nil
 }
 
 func (f *fakeNode) Reserve(topic string, fn func(context.Context, string, []byte) ([]byte, error)) error {
@@ -326,7 +212,7 @@ func (f *fakeNode) SendReserved(ctx context.Context, node, topic string, body []
 		return errNoListener
 	}
 	answer := make(chan error, 1)
-	f.pumping.Go(func() {
+	f.answering.Go(func() {
 		_, err := fn(f.asCallerOf(ctx, to), f.name, bytes.Clone(body))
 		answer <- err
 	})

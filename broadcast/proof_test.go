@@ -72,8 +72,8 @@ func provenNames(t *testing.T) {
 	if err := nodes[0].all.BestEffort("x", bytes.Repeat([]byte("x"), MaxGossip)); err != nil {
 		t.Fatal(err)
 	}
+	time.Sleep(time.Second)
 	for _, f := range nodes[1:] {
-		synctest.Wait()
 		if len(f.got.bodies()) != 2 {
 			t.Fatalf("%s got %d messages, want 2", f.name, len(f.got.bodies()))
 		}
@@ -136,20 +136,16 @@ func forgedGossip(t *testing.T) {
 			payload = codec.AppendSealed(nil, seal, text)
 		}
 		before := victim.all.Stats().Malformed
-		victim.all.receive(payload)
-		var state recent
-		state.add(time.Now(), payload)
-		victim.all.merge(state.encode(time.Now()), false)
-		victim.all.merge(state.encode(time.Now()), true)
-		if after := victim.all.Stats(); after.Malformed < before+2 || after.GossipReceived != 0 || after.Skipped != 0 {
+		victim.post(payload)
+		if after := victim.all.Stats(); after.Malformed != before+1 || after.GossipReceived != 0 || after.Skipped != 0 {
 			t.Errorf("%s: got stats %+v, want the message counted as malformed and not received", name, after)
 		}
 	}
 	// mallory signs a message under its own name with the ID of an honest message. The honest message must still be
 	// delivered.
-	victim.all.receive(sign(envelope("node2", codec.NewID(honest.instance, now))))
-	victim.all.receive(good)
-	victim.all.receive(good)
+	victim.post(sign(envelope("node2", codec.NewID(honest.instance, now))))
+	victim.post(good)
+	victim.post(good)
 	synctest.Wait()
 	if len(victim.got.bodies()) != 2 {
 		t.Fatalf("got %d messages, want 2", len(victim.got.bodies()))
@@ -157,11 +153,11 @@ func forgedGossip(t *testing.T) {
 	if s := victim.all.Stats(); s.GossipReceived != 2 || s.GossipDuplicates != 1 {
 		t.Errorf("got stats %+v, want 2 received and 1 duplicate", s)
 	}
-	// Once its ID has been evicted, a replayed message is rejected as old.
-	for i := range victim.all.seen.outOfOrder.size {
-		victim.all.seen.put(key{"node1", codec.NewID(honest.instance, now+1+uint64(i))}, route{})
+	// Once its ID has been evicted, a replayed message is still rejected.
+	for i := range uint64(2 * maxSpans) {
+		victim.all.ledger.add(&arrival{env: codec.Envelope{From: "node1", ID: codec.NewID(honest.instance, now+2+2*i)}})
 	}
-	victim.all.receive(good)
+	victim.post(good)
 	if s := victim.all.Stats(); s.GossipReceived != 2 {
 		t.Error("a replayed message was accepted after its ID was evicted")
 	}
@@ -189,21 +185,21 @@ func testOldSignedGossipIsRejected(t *testing.T) {
 		}
 		return payload
 	}
-	victim.all.receive(signedAgo("from a clock that is behind", maxSkew))
-	victim.all.receive(signedAgo("and late", maxSkew+maxRecentAge))
+	victim.post(signedAgo("from a clock that is behind", maxSkew))
+	victim.post(signedAgo("and late", maxSkew+retention))
 	synctest.Wait()
 
 	replayed := signedAgo("stop the pumps", 0)
-	time.Sleep(maxSkew + maxRecentAge + 1)
+	time.Sleep(maxSkew + retention + 1)
 	for range 100 {
-		victim.all.receive(replayed)
+		victim.post(replayed)
 	}
 	synctest.Wait()
 	if got := victim.got.bodies(); !slices.Equal(got, []string{"and late", "from a clock that is behind"}) {
 		t.Errorf("got %q, want only the two messages within the allowed skew", got)
 	}
-	if s := victim.all.Stats(); s.Old != 100 || s.Malformed != 100 || s.GossipRelayed != 2 {
-		t.Errorf("got stats %+v, want Old 100, Malformed 100 and GossipRelayed 2", s)
+	if s := victim.all.Stats(); s.Old != 100 || s.Malformed != 100 {
+		t.Errorf("got stats %+v, want Old 100 and Malformed 100", s)
 	}
 	if s := log.String(); strings.Count(s, "\n") != 1 || !strings.Contains(s, "sent 7m0s ago") {
 		t.Errorf("got log %q, want one line with the message's age", s)
@@ -231,7 +227,7 @@ func testReliableMessageIsBoundToItsRecipient(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		victim.all.receive(payload)
+		victim.post(payload)
 		synctest.Wait()
 		if got, want := len(victim.got.bodies()), map[*fakeNode]int{victim: 1}[f]; got != want {
 			t.Errorf("handled %d messages signed for %s, want %d", got, f.name, want)
@@ -239,7 +235,7 @@ func testReliableMessageIsBoundToItsRecipient(t *testing.T) {
 	}
 }
 
-// The policy applies to both best-effort and reliable messages. Forbidden gossip is still relayed.
+// The policy applies to both best-effort and reliable messages. A forbidden message is still kept for other nodes.
 func TestBroadcastPolicy(t *testing.T) { synctest.Test(t, broadcastPolicy) }
 
 func broadcastPolicy(t *testing.T) {
@@ -264,8 +260,8 @@ func broadcastPolicy(t *testing.T) {
 	if !slices.Equal(strict.got.bodies(), []string{"b", "d"}) {
 		t.Fatalf("got %q, want b and d", strict.got.bodies())
 	}
-	if s := strict.all.Stats(); s.Forbidden != 2 || s.GossipRelayed != 2 {
-		t.Errorf("got stats %+v, want Forbidden 2 and GossipRelayed 2", s)
+	if s := strict.all.Stats(); s.Forbidden != 2 || s.RecentMessages != 2 {
+		t.Errorf("got stats %+v, want Forbidden 2 and RecentMessages 2", s)
 	}
 }
 
@@ -289,7 +285,7 @@ func TestSenderIsToldThatItsClockIsBehind(t *testing.T) {
 				t.Fatal(err)
 			}
 			for range 100 {
-				receiver.all.receive(payload)
+				receiver.post(payload)
 			}
 			synctest.Wait()
 			if notices != 1 || strings.Count(log.String(), "peer=node2 behind=") != lines {

@@ -42,20 +42,12 @@ func TestMalformedMessagesAreRefusedAndCounted(t *testing.T) {
 				if s := a.all.Stats(); s.Malformed != 1 || s.Handled != 0 || s.GossipReceived != 0 || s.ReliableReceived != 0 {
 					t.Errorf("got stats %+v, want Malformed 1 and nothing received", s)
 				}
-				if a.gossiped != 0 {
-					t.Error("a malformed message was relayed")
+				if a.snapshot().toLeaves != 0 {
+					t.Error("a malformed message was forwarded")
 				}
 			})
 		})
 	}
-	t.Run("state", func(t *testing.T) {
-		a := newNetwork(t).add("a", nil, Config{})
-		a.mergeFrom(nil)
-		a.mergeFrom([]byte{9})
-		if s := a.all.Stats(); s.Malformed != 1 {
-			t.Errorf("got stats %+v, want Malformed 1", s)
-		}
-	})
 }
 
 // A node with a mailbox accepts reliable broadcasts only through it, because a message that arrives by gossip cannot
@@ -79,7 +71,7 @@ func TestReliableByGossip(t *testing.T) {
 	}
 }
 
-// When the handler falls behind, best-effort messages are dropped and counted, but still relayed.
+// When the handler falls behind, best-effort messages are dropped and counted, but still forwarded.
 func TestGossipOverflow(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newNetwork(t)
@@ -89,12 +81,12 @@ func TestGossipOverflow(t *testing.T) {
 		a.post(gossipFrom(t, "x", 7, 1, "first"))
 		synctest.Wait()
 		for i := range sent - 1 {
-			a.all.receive(gossipFrom(t, fmt.Sprint("x", i%5), 7, uint64(i+2), "m"))
+			a.post(gossipFrom(t, fmt.Sprint("x", i%5), 7, uint64(i+2), "m"))
 		}
 		synctest.Wait()
 		s := a.all.Stats()
-		if s.QueueMessages != maxQueued || s.Dropped != sent-1-maxQueued || s.GossipRelayed != sent {
-			t.Errorf("got stats %+v, want a full queue, the rest dropped and all relayed", s)
+		if s.QueueMessages != maxQueued || s.Dropped != sent-1-maxQueued || a.snapshot().toLeaves != sent {
+			t.Errorf("got stats %+v, want a full queue, the rest dropped and all forwarded", s)
 		}
 		close(release)
 		synctest.Wait()
@@ -104,7 +96,7 @@ func TestGossipOverflow(t *testing.T) {
 	})
 }
 
-// A Broadcaster without a handler still relays messages and retains them for state exchanges.
+// A Broadcaster without a handler still keeps messages for other nodes.
 func TestNilHandlerRelays(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newNetwork(t)
@@ -115,7 +107,7 @@ func TestNilHandlerRelays(t *testing.T) {
 		if err := a.all.BestEffort("t", []byte("hello")); err != nil {
 			t.Fatal(err)
 		}
-		synctest.Wait()
+		time.Sleep(time.Second)
 		if got := c.got.bodies(); !slices.Equal(got, []string{"hello"}) {
 			t.Errorf("c got %q, want hello", got)
 		}

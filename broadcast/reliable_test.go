@@ -23,8 +23,8 @@ func TestReliableReceiptListsEveryMember(t *testing.T) {
 		b, c := n.add("b", nil, Config{}), n.add("c", nil, Config{})
 		n.add("d", HandlerFunc(func(context.Context, Message) error { return errors.New("disk full") }), Config{})
 		n.add("e", HandlerFunc(func(context.Context, Message) error { panic("oh") }), Config{})
-		mute := n.member("f") // has no mailbox, so it gets the message over a memberlist stream
-		mute.mailbox = false
+		mute := n.member("f") // is outdated and has no mailbox, so it gets the message over a memberlist stream
+		mute.mailbox, mute.isOutdated = false, true
 		mute.open(mute.got, Config{})
 		n.member("g") // a mailbox but no Broadcaster
 		dead := n.add("h", nil, Config{})
@@ -96,7 +96,7 @@ func (f fixedRecipients) Recipients(string) map[string]bool { return f.recipient
 func TestReliableThatIsOnlyWritten(t *testing.T) {
 	n := newNetwork(t)
 	a, mute := n.add("a", nil, Config{}), n.member("b")
-	mute.mailbox = false
+	mute.mailbox, mute.isOutdated = false, true
 	mute.open(mute.got, Config{})
 	receipt, err := a.all.Reliable(t.Context(), "t", nil)
 	for _, err := range []error{err, receipt.Complete()} {
@@ -164,17 +164,6 @@ func TestReliableRefuses(t *testing.T) {
 			}
 		})
 	}
-	t.Run("no sender", func(t *testing.T) {
-		f := newNetwork(t).member("a")
-		b, err := Open(f, nil, f.got, Config{})
-		if err != nil {
-			t.Fatal(err)
-		}
-		defer b.Close()
-		if _, err := b.Reliable(t.Context(), "t", nil); !errors.Is(err, ErrNoSender) {
-			t.Errorf("got %v, want ErrNoSender", err)
-		}
-	})
 }
 
 // At the deadline, the receipt distinguishes members that answered, members that did not, and members that were never

@@ -1,7 +1,5 @@
 package broadcast
 
-import "time"
-
 // Stats is a snapshot of a Broadcaster's statistics. Counters start at Open.
 type Stats struct {
 	// Best effort.
@@ -9,10 +7,10 @@ type Stats struct {
 	GossipRefused    uint64 // BestEffort calls that returned an error
 	GossipReceived   uint64 // distinct messages from other nodes
 	GossipDuplicates uint64 // duplicates of those messages
-	GossipRelayed    uint64 // messages relayed by gossip
-	RelaysDropped    uint64 // messages not relayed: the gossip queue rejected them
-	CaughtUp         uint64 // subset of GossipReceived that arrived in a state exchange
-	Skipped          uint64 // not delivered: sent before this node joined or Open was called
+	GossipRelayed    uint64 // messages that this node carried for a leaf or an observer
+	RelaysDropped    uint64 // such messages that it did not carry, because they were invalid
+	CaughtUp         uint64 // subset of GossipReceived that this node fetched from a member
+	Skipped          uint64 // not delivered: sent before Open was called
 
 	// Reliable, sending.
 	ReliableSent    uint64 // Reliable calls that sent the message
@@ -40,7 +38,7 @@ type Stats struct {
 	QueueMessages  int // messages currently waiting for the handler
 	QueueBytes     int // size of their topics and bodies
 	QueueWaiting   int // reliable messages waiting for space in the queue
-	RecentMessages int // messages offered to other nodes in state exchanges
+	RecentMessages int // best-effort messages kept for nodes that lack them
 	RecentBytes    int // their encoded size
 
 	// Limits in effect.
@@ -65,9 +63,6 @@ func (b *Broadcaster) Stats() Stats {
 	s.MaxMessage, s.MaxGossip, s.Fanout = b.cfg.MaxMessage, b.cfg.MaxGossip, b.cfg.Fanout
 	s.MaxQueueMessages, s.MaxQueueBytes = b.queue.maxItems, b.queue.maxBytes
 	s.QueueMessages, s.QueueBytes, s.QueueWaiting = b.queue.load()
-	b.mu.Lock()
-	offered := b.recent.filledFrom(&b.recentDirect, time.Now())
-	s.RecentMessages, s.RecentBytes = len(offered.msgs), offered.bytes
-	b.mu.Unlock()
+	s.RecentMessages, s.RecentBytes = b.ledger.load()
 	return s
 }

@@ -76,7 +76,7 @@ func testOnlyNodesWithCertificatesJoin(t *testing.T) {
 	if a.Name() != "node1" || a.Identity().Name() != "node1" || a.Keys() == nil {
 		t.Errorf("got name %s, identity %v, keys %v; want node1 with its identity and keys", a.Name(), a.Identity(), a.Keys())
 	}
-	if err := b.SendReliable(testContext(t), "node1", []byte("x")); err != nil {
+	if err := b.port.Write(testContext(t), "node1", []byte("x")); err != nil {
 		t.Error(err)
 	}
 	testwait.For(t, "all Strangers counters are zero", func() bool { return a.Stats().Strangers == Strangers{} })
@@ -244,7 +244,7 @@ func TestKeysAreReplacedUnderTraffic(t *testing.T) {
 						t.Errorf("state exchange between %s and %s: %v", n.Name(), next.Name(), err)
 						return
 					}
-					_ = n.Gossip([]byte("x"), false) // fails when the queue is full
+					_ = n.port.SendPacket(n.port.Peers().ByInstance[next.instance], []byte("x"))
 					exchanged[i].Add(1)
 				}
 			})

@@ -3,6 +3,7 @@ package cluster
 import (
 	"errors"
 	"net/netip"
+	"slices"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -13,13 +14,6 @@ import (
 	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
-
-func countGossip(t *testing.T, n *Node) *atomic.Int64 {
-	heard := new(atomic.Int64)
-	_, err := n.AttachGossip(func([]byte) { heard.Add(1) }, nil, nil)
-	must(t, err)
-	return heard
-}
 
 func TestNodeWithInvalidCertificateReceivesNoGossip(t *testing.T) {
 	testwait.Heavy(t)
@@ -32,7 +26,10 @@ func TestNodeWithInvalidCertificateReceivesNoGossip(t *testing.T) {
 				join(t, b, a)
 				join(t, out, a)
 				converge(t, a, b, out)
-				heard, leaked := countGossip(t, b), countGossip(t, out)
+				heard, leaked := attach(t, b), attach(t, out)
+				peers := a.port.Peers().ByInstance
+				_, err := a.port.Call(t.Context(), "out", nil) // opens a link
+				must(t, err)
 				time.Sleep(11 * time.Second)
 				if why == "revoked" {
 					for _, n := range []*Node{a, b} {
@@ -43,13 +40,19 @@ func TestNodeWithInvalidCertificateReceivesNoGossip(t *testing.T) {
 
 				for range 10 {
 					for _, name := range []string{out.key, b.key, "other", ""} {
-						must(t, a.Gossip([]byte("secret"), false))
+						for _, peer := range peers {
+							_ = a.port.SendPacket(peer, []byte("secret"))
+							_, _ = a.port.Call(t.Context(), peer.Name, []byte("secret"))
+						}
+						if _, err := out.port.Call(t.Context(), "b", nil); err == nil {
+							t.Error("a member answered a call of the rejected node")
+						}
 						probeAs(t, out, name, a)
 						time.Sleep(time.Second)
 					}
 				}
-				if leaked.Load() > 0 || heard.Load() == 0 {
-					t.Errorf("the rejected node received %d messages and a member %d, want none and some", leaked.Load(), heard.Load())
+				if slices.Contains(leaked.got(), "secret") || !slices.Contains(heard.got(), "secret") {
+					t.Errorf("the rejected node received %q and a member %q, want the secret only at the member", leaked.got(), heard.got())
 				}
 				if held := a.ml.NumMembers(); held != 2 {
 					t.Errorf("memberlist has %d live nodes, want 2", held)

@@ -61,13 +61,10 @@ var (
 	ErrUnreachableFrom = errors.New("cannot reach this node")
 
 	// ErrGossipBusy means that the capacity for best-effort broadcasts is exhausted; see GossipBusyError.
-	ErrGossipBusy = errors.New("gossip bandwidth limit reached")
+	ErrGossipBusy = errors.New("too many best-effort broadcasts")
 
-	// ErrAttached means that AttachGossip has already set a consumer.
+	// ErrAttached means that the node already has a broadcast.Broadcaster.
 	ErrAttached = errors.New("gossip already has a consumer")
-
-	// ErrEmpty means that the payload is empty.
-	ErrEmpty = errors.New("empty payload")
 
 	// ErrClosed means that the node has stopped. It also matches net.ErrClosed.
 	ErrClosed error = closedError{}
@@ -219,18 +216,18 @@ func (e *LookupError) Reason() string {
 	return e.Err.Error()
 }
 
-// GossipBusyError reports that the rate limit of best-effort broadcasts was exceeded. It wraps [ErrGossipBusy]. If the
-// node sends broadcasts directly to each member instead of by gossip, Rate is a limit for this node alone.
+// GossipBusyError reports that a node sends more best-effort broadcasts than its rate limit or its network allows. It
+// wraps [ErrGossipBusy].
 type GossipBusyError struct {
 	Size       int           // size of the rejected payload, in bytes
-	Rate       float64       // messages of that size per second that the whole cluster can carry
+	Rate       float64       // messages per second that this node can send
 	Members    int           // cluster size, which determines Rate
 	RetryAfter time.Duration // time until the message would be accepted, unless others are sent first
 }
 
 func (e *GossipBusyError) Error() string {
-	return fmt.Sprintf("cluster: gossip: %v: %d members can send a total of %.1f messages of %d bytes per second; retry in %v",
-		ErrGossipBusy, e.Members, e.Rate, e.Size, e.RetryAfter.Round(10*time.Millisecond))
+	return fmt.Sprintf("cluster: %v: this node can send %.0f messages per second to a cluster of %d; retry in %v",
+		ErrGossipBusy, e.Rate, e.Members, e.RetryAfter.Round(10*time.Millisecond))
 }
 func (e *GossipBusyError) Unwrap() error { return ErrGossipBusy }
 

@@ -74,7 +74,7 @@ func contextErr(ctx context.Context) error {
 
 func (j *joiner) localState() []byte {
 	n := j.node
-	s := wire.State{From: wire.Instance{Name: n.name, ID: n.instance}, Signed: n.identity != nil, Consumer: n.inbox.state()}
+	s := wire.State{From: wire.Instance{Name: n.name, ID: n.instance}, Signed: n.identity != nil}
 	var left []*roster.Record
 	n.mu.RLock()
 	records := []*roster.Record{n.selfLocked()}
@@ -129,7 +129,7 @@ func (j *joiner) mergeState(b []byte) {
 	for _, r := range s.Records {
 		n.mergeRecord(r)
 	}
-	n.inbox.mergeState(s.Consumer)
+	n.port.offerTo(n.record(roster.Key(s.From.Name, s.From.ID)))
 }
 
 // Gossip reaches each node only with high probability. When many nodes join at once, a few pairs miss each other until
@@ -140,7 +140,7 @@ func (j *joiner) mergeState(b []byte) {
 // An ack's payload starts with a type byte and the 8-byte digest. The rest depends on the type.
 const (
 	ackChanging = 1 // followed by the node's record if it has a certificate
-	ackSettled  = 2 // followed by the 8-byte digest of recent broadcasts; see agreement
+	ackSettled  = 2 // followed by the 8-byte digest of broadcasts; see gossip_offer.go
 
 	digestSize  = 1 + 8
 	settledSize = digestSize + 8
@@ -159,12 +159,12 @@ type comparison struct {
 
 func (j *joiner) ackPayload() []byte {
 	n := j.node
-	recent, known := n.inbox.digest()
+	broadcasts := n.port.digest()
 	n.mu.RLock()
 	defer n.mu.RUnlock()
-	if known && n.agreement.isSettled() {
+	if n.agreement.isSettled() {
 		b := binary.BigEndian.AppendUint64([]byte{ackSettled}, n.table.Digest)
-		return binary.BigEndian.AppendUint64(b, recent)
+		return binary.BigEndian.AppendUint64(b, broadcasts)
 	}
 	b := binary.BigEndian.AppendUint64([]byte{ackChanging}, n.table.Digest)
 	if n.identity != nil {
@@ -180,6 +180,9 @@ func (j *joiner) handleAck(other *memberlist.Node, took time.Duration, payload [
 	isChanging := len(payload) >= digestSize && payload[0] == ackChanging && (len(payload) > digestSize) == (n.identity != nil)
 	if !isSettledAck(payload) && !isChanging {
 		return // not a Parley node, or an unknown payload type
+	}
+	if r := n.record(other.Name); r != nil && isSettledAck(payload) {
+		n.port.compare(r, binary.BigEndian.Uint64(payload[digestSize:]))
 	}
 	if isChanging && n.identity != nil {
 		// The ack carries the peer's record, in case gossip has not delivered it.
@@ -204,7 +207,7 @@ func (j *joiner) handleLateAck(key string, took time.Duration, payload []byte) {
 }
 
 func (j *joiner) compareAck(payload []byte) {
-	if isSettledAck(payload) && bytes.Equal(payload[:settledSize], j.ackPayload()) {
+	if isSettledAck(payload) && bytes.HasPrefix(j.ackPayload(), payload[:digestSize]) {
 		j.node.agreement.note(allAgree)
 	} else {
 		j.node.agreement.note(mayDiffer)
@@ -282,7 +285,7 @@ const settleExchanges = 3
 
 // agreement decides whether memberlist's periodic state exchanges run. Each exchange costs a TLS handshake, so
 // exchanges are skipped while probe acks show that the nodes are in sync. They run in these cases:
-//   - The digest of the member list, or of the consumer's recent messages, differs.
+//   - The digest of the member list differs.
 //   - An ack is missing, for example because UDP is blocked.
 //   - This node's or a peer's member list changed recently. The digests do not cover suspicions, refutations and
 //     goodbyes.

@@ -144,11 +144,11 @@ func TestClustersStayApart(t *testing.T) {
 		third := start(t, "node3", in("blue"), withKey("0123456789abcdef"))
 		join(t, third, second)
 		converge(t, second, third)
-		if largest := second.gossip.limit(); largest != 1400-2-29-(2+4)-3-2 {
+		if largest := second.port.MaxPacket(); largest != 1400-2-29-(2+4)-3-2 {
 			t.Errorf("got the payload limit %d, want %d", largest, 1400-2-29-(2+4)-3-2)
 		}
-		bag := attach(t, third, nil)
-		if err := second.Gossip(make([]byte, second.gossip.limit()), false); err != nil {
+		bag := attach(t, third)
+		if err := second.port.SendPacket(second.port.Peers().ByInstance[third.instance], make([]byte, second.port.MaxPacket())); err != nil {
 			t.Fatal(err)
 		}
 		testwait.For(t, "the largest message arrives", func() bool { return len(bag.got()) > 0 })

@@ -16,7 +16,7 @@ import (
 //
 // The lock order is memberlist's node lock, then Node.mu, then any other lock in this package. The exceptions, which
 // are taken first, are the locks of conflicts.resolveAll, publisher.flush, joiner.savePeers, homes.lockSeed,
-// verifier.checkCertificates, Node.finishJoin, nodeAPI.DirectPeers, Map.lockKey and the gossip consumer's callbacks.
+// verifier.checkCertificates, Node.finishJoin, gossipPort.Peers, Map.lockKey and the gossip consumer's callbacks.
 //
 //   - NotifyAlive, NotifyJoin, NotifyUpdate and NotifyLeave run under the node lock, and so never concurrently. Their
 //     only call into memberlist is sendPacket, which does not take that lock.
@@ -113,14 +113,7 @@ func (d *delegate) NodeMeta(int) []byte { return d.n.record(d.n.key).Raw }
 
 func (d *delegate) NotifyMsg(msg []byte) { d.n.handleMsg(msg) }
 
-func (d *delegate) GetBroadcasts(overhead, limit int) [][]byte {
-	if !d.n.gate.IsOpen() || d.n.rounds.isDraining() {
-		// Send no user messages while this node may have missed a revocation. Also leave them out of a packet that
-		// rounds.nextPacket is building, because nextPacket adds them itself.
-		return nil
-	}
-	return d.n.gossip.next(overhead, limit)
-}
+func (d *delegate) GetBroadcasts(int, int) [][]byte { return nil }
 
 // LocalState and MergeRemoteState exchange a wire.State. memberlist merges its own node list before it calls
 // MergeRemoteState.

@@ -14,7 +14,6 @@ import (
 	"slices"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"syscall"
 	"testing"
 	"testing/synctest"
@@ -321,7 +320,7 @@ func TestMemberlistAcksBeforeTheNextPacket(t *testing.T) {
 	})
 }
 
-// This is why AttachGossip promises no order and handleMsg must not block.
+// This is why the gossip consumer must accept any order, and handleMsg must not block.
 func TestMemberlistDeliversNewestFirst(t *testing.T) {
 	withRig(t, func(r *rig) {
 		r.on("Msg1", func() error { time.Sleep(time.Second); return nil })
@@ -329,28 +328,6 @@ func TestMemberlistDeliversNewestFirst(t *testing.T) {
 		time.Sleep(2 * time.Second)
 		r.expect("backlog", r.takeCalls(), "Alive! Join! Msg3 Msg2")
 	})
-}
-
-// The gossip budget relies on the packet size and on the number of transmissions per message.
-func TestMemberlistGossipBudget(t *testing.T) {
-	withRig(t, func(r *rig) {
-		var members atomic.Int64
-		members.Store(100)
-		g, offered := newGossip(r.config, members.Load), atomic.Bool{}
-		r.on(fmt.Sprint("Broadcasts", messageHeader, g.packet), func() error { offered.Store(true); return nil })
-		r.receive(aliveMessage("a", 1, ""))
-		time.Sleep(5 * time.Second)
-		r.expect("an idle packet has the computed size", offered.Load(), true)
-		for size, want := range map[int]int{g.limit(): 12, g.limit() + 1: 0} {
-			g.queue.QueueBroadcast(queuedMsg(wire.UserMsg(wire.MsgGossip, make([]byte, size))))
-			sent := 0
-			for len(g.queue.GetBroadcasts(messageHeader, g.packet)) > 0 {
-				sent++
-			}
-			r.expect("transmissions", sent, want)
-		}
-		r.expect("an oversized message stays for ever", g.queue.NumQueued(), 1)
-	}, func(c *memberlist.Config) { c.Label = "shop" })
 }
 
 // mlnet's dialing code, sendRejection, wire.StreamSize and explainExchange rely on this.

@@ -3,7 +3,6 @@ package cluster
 import (
 	"math/rand/v2"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/hashicorp/memberlist"
@@ -26,9 +25,8 @@ import (
 //
 // An update with any other cause is sent with the next probe, which also wakes the rounds.
 type rounds struct {
-	node     *Node
-	wakeup   chan struct{}
-	draining atomic.Bool // set while nextPacket drains memberlist's queue
+	node   *Node
+	wakeup chan struct{}
 
 	mu      sync.Mutex
 	targets []*target // unordered
@@ -133,7 +131,7 @@ func (ro *rounds) send() (busy bool) {
 	for i := range max(len(alive), len(dead)) {
 		packet := ro.nextPacket()
 		if packet == nil {
-			return busy || n.gossip.queued() > 0 // user messages stay queued while Node.gate is closed
+			return busy
 		}
 		busy = true
 		if i < len(alive) {
@@ -153,28 +151,13 @@ func (ro *rounds) write(packet []byte, to memberlist.Address) {
 	}
 }
 
-// nextPacket returns a packet with memberlist's updates followed by the consumer's messages, or nil if there are none.
-// memberlist does not expose its queue, so the updates are taken from a ping on which memberlist piggybacks them. The
-// consumer's messages are added separately, because the largest do not fit in that ping.
+// nextPacket returns a packet with memberlist's updates, or nil if there are none. memberlist does not expose its
+// queue, so the updates are taken from a ping on which memberlist piggybacks them.
 func (ro *rounds) nextPacket() []byte {
 	n := ro.node
-	ro.draining.Store(true)
 	messages := n.transport.TakeBroadcasts(n.ml)
-	ro.draining.Store(false)
-	space := n.gossip.packet
-	for _, m := range messages {
-		space -= lengthSize + len(m)
-	}
-	if n.gate.IsOpen() {
-		for _, msg := range n.gossip.next(messageHeader, space) {
-			messages = append(messages, append([]byte{wire.KindUser}, msg...))
-		}
-	}
 	if len(messages) == 0 {
 		return nil
 	}
 	return wire.Packet(n.settings.Cluster, messages)
 }
-
-// isDraining reports whether memberlist may be filling a packet on behalf of nextPacket.
-func (ro *rounds) isDraining() bool { return ro.draining.Load() }

@@ -16,6 +16,7 @@ func FuzzReceive(f *testing.F) {
 	fuzzing.Add(f, wire.UserMsg(wire.MsgGossip, []byte("x")))
 	fuzzing.Add(f, wire.Goodbye("node2", 7))
 	fuzzing.Add(f, []byte{})
+	fuzzing.Add(f, wire.Offer{From: 7, Digest: 1, For: 8}.Msg())
 	fuzzing.Add(f, wire.UserMsg(wire.MsgFull, []byte{wire.FullName}))
 	q := codec.ServiceQuery{Token: 1, Owner: 1, From: "node2", FromInstance: 7}
 	a := codec.ServiceAnswer{Token: 1, Owner: 7, Revision: 1, Total: 1, Services: []codec.Service{{Name: "a", Endpoint: ":1"}}}
@@ -26,8 +27,8 @@ func FuzzReceive(f *testing.F) {
 		}
 		fuzzing.Add(f, b)
 	}
-	n, c := isolated(f), &consumer{detach: func() {}}
-	n.inbox.consumer.Store(c)
+	n, c := isolated(f), &consumer{GossipConsumer: new(mailbag).consumer(), detach: func() {}}
+	n.port.consumer.Store(c)
 	pop := func() ([]byte, bool) {
 		if len(c.queue) == 0 {
 			return nil, false

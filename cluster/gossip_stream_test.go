@@ -104,7 +104,7 @@ func sendAndAwaitClose(t *testing.T, n *Node, message []byte) {
 func TestLargeMessageOnSlowLink(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		n := start(t, "a")
-		bag := attach(t, n, nil)
+		bag := attach(t, n)
 		conn, err := n.transport.Network.DialContext(t.Context(), n.Addr())
 		must(t, err)
 		defer conn.Close()

@@ -126,11 +126,9 @@ func (n *Node) findOwnAlive() []byte {
 // discovered members. Each read of the queue counts as a transmission, so the search stops when messages start to
 // repeat.
 func (n *Node) searchQueue() []byte {
-	defer n.rounds.draining.Store(false)
 	seen := make(map[string]bool)
 	for count := -1; count < len(seen) && len(seen) <= 2*largeCluster; {
 		count = len(seen)
-		n.rounds.draining.Store(true) // keeps best-effort broadcasts out of the result
 		for _, m := range n.transport.TakeBroadcasts(n.ml) {
 			if n.isOwnAlive(m) {
 				return m

@@ -264,7 +264,6 @@ func (h *homes) connect(ctx context.Context, via mlnet.DialFunc, addr netip.Addr
 	}
 	hc.source = connSource{dial.AddrOf(hc.conn.LocalAddr()).Addr(), welcome.SeenAs.Addr()}
 	h.latestTrip.Store(int64(hc.conn.RoundTrip()))
-	defer n.inbox.sendState(hc.conn) // runs last, after Node.mu is released
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if !n.selfLocked().Leaf || !n.spawn(func() { h.runConn(hc) }) {
@@ -471,17 +470,4 @@ func (h *homes) sayGoodbye(ctx context.Context, limit time.Duration) bool {
 		return false
 	}
 	return true
-}
-
-// gossip sends a payload that originated on this leaf to its homes, whose consumers relay it.
-func (h *homes) gossip(msg []byte) {
-	n := h.node
-	n.mu.RLock()
-	defer n.mu.RUnlock()
-	h.checkLocked()
-	for _, hc := range h.conns {
-		if home := n.table.Current(hc.name); home != nil {
-			hc.conn.Send(wire.FrameMsg, wire.Addressed(home.Key, msg))
-		}
-	}
 }

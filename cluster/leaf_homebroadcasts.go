@@ -12,8 +12,8 @@ import (
 )
 
 const (
-	// maxLeafBacklog limits the bytes of broadcasts queued for one leaf. Beyond it, the leaf misses the newest ones,
-	// and the home logs and counts them. The queues of all leaves share the message buffers.
+	// maxLeafBacklog limits the bytes of broadcasts queued for one leaf. Beyond it, the home drops the newest ones,
+	// and later offers them to the leaf. The queues of all leaves share the message buffers.
 	maxLeafBacklog = 4 << 20
 
 	// leafWindow limits the bytes of broadcasts in the socket's send buffer, where they delay other frames. A full
@@ -37,21 +37,43 @@ type broadcastQueue struct {
 	bytes  int
 	credit int         // bytes that can be written without checking the send buffer
 	poll   *time.Timer // wakes the connection's writer
+
+	needsOffer bool // the leaf may lack broadcasts that are not in the queue
 }
 
-func (q *broadcastQueue) add(msg []byte) bool {
+func (q *broadcastQueue) add(msgs [][]byte) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if q.bytes+len(msg) > maxLeafBacklog {
-		return false
+	for _, msg := range msgs {
+		if q.bytes+len(msg) > maxLeafBacklog {
+			q.needsOffer = true
+			return
+		}
+		q.msgs = append(q.msgs, msg)
+		q.bytes += len(msg)
 	}
-	q.msgs = append(q.msgs, msg)
-	q.bytes += len(msg)
-	return true
 }
 
-// appendBroadcasts appends queued broadcasts to b, until stream has about leafWindow bytes pending.
-func (c *client) appendBroadcasts(b []byte, stream *mlnet.ControlStream) []byte {
+func (q *broadcastQueue) requestOffer() {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.needsOffer = true
+}
+
+// appendBroadcasts appends queued broadcasts to b, until stream has about leafWindow bytes pending. An offer
+// follows the last of them.
+func (c *client) appendBroadcasts(b []byte, stream *mlnet.ControlStream, port *gossipPort) []byte {
+	b, needsOffer := c.appendQueued(b, stream)
+	if !needsOffer {
+		return b
+	}
+	if offer := port.offerFor(c.record); offer != nil {
+		b = control.AppendFrame(b, wire.FrameMsg, wire.Addressed(c.record.Key, offer))
+	}
+	return b
+}
+
+func (c *client) appendQueued(b []byte, stream *mlnet.ControlStream) (_ []byte, needsOffer bool) {
 	q := &c.broadcasts
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -70,9 +92,10 @@ func (c *client) appendBroadcasts(b []byte, stream *mlnet.ControlStream) []byte 
 		q.msgs[0] = nil
 	}
 	if len(q.msgs) == 0 {
-		q.msgs = nil
+		needsOffer = q.needsOffer
+		q.msgs, q.needsOffer = nil, false
 	}
-	return b
+	return b, needsOffer
 }
 
 // wakeAfter is called with q.mu held.
@@ -84,20 +107,16 @@ func (q *broadcastQueue) wakeAfter(delay time.Duration, conn *control.Conn) {
 	}
 }
 
-// broadcast queues a user message for this home's leaves, and returns the number of full queues.
-func (hs *homeServer) broadcast(msg []byte) (dropped int) {
+// updateQueues calls update with the queue of each leaf that receives broadcasts.
+func (hs *homeServer) updateQueues(update func(*broadcastQueue)) {
 	hs.node.mu.RLock()
 	defer hs.node.mu.RUnlock()
 	for _, c := range hs.leaves {
-		switch {
-		case c.record.Observer:
-		case c.broadcasts.add(msg):
+		if !c.record.Observer {
+			update(&c.broadcasts)
 			c.conn.Wake()
-		default:
-			dropped++
 		}
 	}
-	return dropped
 }
 
 // drainBroadcasts waits until the leaves' queues are empty, and returns the number of messages that remain.

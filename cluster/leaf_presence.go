@@ -89,8 +89,6 @@ func (pr *presence) handleFrame(hc *homeConn, kind byte, body []byte) error {
 		pr.handleListed(hc, wire.ParseListed(body))
 	case wire.FrameKey:
 		pr.node.homes.noteKey(string(body))
-	case wire.FrameState:
-		pr.node.inbox.mergeState(body[:min(len(body), maxGossipState)])
 	default:
 		return pr.node.protocols.homeFrame(hc, kind, body)
 	}

@@ -260,8 +260,8 @@ func TestConcurrentUse(t *testing.T) {
 				func() { _ = n.Recipients("mail") },
 				func() { _ = n.Advertise("mail", ":1234"); _ = n.Withdraw("mail") },
 				func() { _ = n.SetTags(map[string]string{"t": time.Now().String()[:19]}) },
-				func() { _ = n.Gossip([]byte("hello"), true) },
-				func() { _ = n.SendReliable(ctx, "node1", []byte("hello")); time.Sleep(time.Millisecond) },
+				func() { _, _ = n.port.Call(ctx, "node1", []byte("hello")) },
+				func() { _ = n.port.Write(ctx, "node1", []byte("hello")); time.Sleep(time.Millisecond) },
 				func() {
 					ctx, stop := context.WithTimeout(ctx, time.Millisecond)
 					for range n.Events(ctx) {

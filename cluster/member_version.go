@@ -53,8 +53,10 @@ func (n *Node) isTooOldLocked(key string) bool {
 	return wasRefused && key != n.key && (r == nil || !r.Gossiped)
 }
 
-func (a nodeAPI) IsOutdated(node string) bool {
-	r := a.n.current(node)
+func (a nodeAPI) IsOutdated(node string) bool { return isOutdated(a.n.current(node)) }
+
+// isOutdated reports whether r, which may be nil, is the record of a node at commit 7218594.
+func isOutdated(r *roster.Record) bool {
 	return r != nil && bytes.Contains(r.Raw, binary.BigEndian.AppendUint64([]byte{protocol.OutdatedEpochType}, r.Epoch))
 }
 

@@ -29,10 +29,10 @@ import (
 //     confirms, the node still leaves, and the returned error identifies the state.
 //
 // Leave returns as soon as every live member has acknowledged the announcement, typically after one or two round trips.
-// It keeps waiting while a member does not respond, best-effort broadcasts are still queued, or leaves need to move to
-// another home. That wait is limited to five gossip intervals (1 s with LAN, 2.5 s with WAN, 0.5 s with Local), and
-// reaching the limit is not an error. In the first seconds after restarting from a crash, Leave takes five more gossip
-// intervals. An observer does not wait for acknowledgments.
+// It keeps waiting while a member does not respond, or leaves need to move to another home. That wait is limited to
+// five gossip intervals (1 s with LAN, 2.5 s with WAN, 0.5 s with Local), and reaching the limit is not an error. In
+// the first seconds after restarting from a crash, Leave takes five more gossip intervals. An observer does not wait
+// for acknowledgments.
 //
 // If ctx is done or Close is called, the announcement is interrupted, and some members may list the node as
 // [Failed] until their next full state exchange. The node is closed in either case. If ctx was done, Leave
@@ -75,8 +75,6 @@ func (n *Node) depart(ctx context.Context, goodbyeTime time.Duration) error {
 // Close stops the node without notifying the cluster, so other members will list it as [Failed]. Use
 // [Node.Leave] for a graceful shutdown. Close unblocks all calls that are waiting on the node, and waits for
 // the node's goroutines to exit. It is safe to call more than once.
-//
-// The callbacks of [Node.AttachGossip] must not call Close.
 func (n *Node) Close() error {
 	if n.stop(ErrClosed) {
 		n.tearDown()
@@ -121,7 +119,7 @@ func (n *Node) tearDown() {
 	n.ended.Store(true)
 	n.view.advance()
 	n.view.noteChange()
-	n.inbox.detach()
+	n.port.detach()
 	n.sharing.Close()
 	n.tasks.Wait()
 	n.joiner.savePeers()
@@ -292,12 +290,9 @@ func (n *Node) awaitAcks(ctx context.Context, receipts *mlnet.Receipts, members 
 }
 
 // isNeeded reports whether this node should delay its shutdown even though all members have acknowledged its goodbye.
-// It should while best-effort broadcasts are queued, or if it is or recently was a home. Its leaves need time to move
-// to another home, and members must learn of any leaf that has just left.
+// It should if it is or recently was a home. Its leaves need time to move to another home, and members must learn of
+// any leaf that has just left.
 func (n *Node) isNeeded() bool {
-	if n.gossip.queued() > 0 && len(n.liveMembers()) > 0 {
-		return true
-	}
 	n.mu.RLock()
 	defer n.mu.RUnlock()
 	return n.homeServer.hadLeavesLocked(n.spreadTime())

@@ -163,7 +163,7 @@ func (c *catalog) sendAnswer(to *roster.Record, q codec.ServiceQuery, stream boo
 		ctx, cancel := context.WithTimeout(n.ctx, half+half*time.Duration(len(msg))/codec.MaxServiceSet)
 		defer cancel()
 		err = n.sendStream(ctx, to, msg)
-	case len(msg) > n.gossip.limit()+wire.MsgHeader:
+	case len(msg) > n.maxPacket():
 		return false
 	default:
 		err = n.sendPacket(to, msg)

@@ -33,22 +33,18 @@ type Stats struct {
 	LogDropped    uint64 // log lines dropped because Config.Logger was too slow or the node had stopped
 	EventsDropped uint64 // events dropped because a reader was too slow
 
-	GossipSent     uint64 // gossip messages from this node that were accepted for sending
-	GossipRelayed  uint64 // messages from other nodes that were accepted for relaying
-	GossipAlone    uint64 // messages accepted while no other member was alive
-	GossipBusy     uint64 // messages from this node that were rejected with ErrGossipBusy
-	GossipDropped  uint64 // messages dropped before their last transmission, or before a member or leaf had them
-	GossipQueued   int    // messages being transmitted
-	GossipReceived uint64 // messages passed to the consumer (see Node.AttachGossip), including reliable ones
+	GossipSent     uint64 // best-effort broadcasts from this node that were accepted for sending
+	GossipBusy     uint64 // best-effort broadcasts from this node that were rejected with ErrGossipBusy
+	GossipDropped  uint64 // best-effort broadcasts that this node gave up before a member or leaf had them
+	GossipReceived uint64 // payloads passed to package broadcast, except for calls
 
-	InboundDropped uint64 // messages dropped because the consumer was too slow
-	InboundIgnored uint64 // messages that arrived while no consumer was attached
-	InboundQueued  int    // messages waiting for the consumer
+	InboundDropped uint64 // payloads dropped because package broadcast was too slow
+	InboundIgnored uint64 // payloads that arrived while the node had no Broadcaster
+	InboundQueued  int    // payloads waiting for package broadcast
 	Malformed      uint64 // messages and states that could not be read
-	StateTooLarge  uint64 // times the consumer's state was over 192 KiB and not sent
 
-	ReliableSent   uint64 // calls of SendReliable that returned nil
-	ReliableFailed uint64 // calls of SendReliable that failed to connect or write
+	ReliableSent   uint64 // calls and streams of package broadcast to the gossip port of a node that succeeded
+	ReliableFailed uint64 // calls and streams that failed
 
 	StreamsRefused uint64 // streams that were malformed or exceeded a limit
 	PacketsRefused uint64 // packets that were malformed, or requested a packet to a non-member
@@ -184,8 +180,7 @@ func (n *Node) Stats() Stats {
 	s := n.counts()
 	s.HealthScore = n.ml.GetHealthScore()
 	s.LogDropped = n.logQueue.Dropped.Load()
-	s.GossipQueued = n.gossip.queued()
-	s.InboundQueued = n.inbox.queued()
+	s.InboundQueued = n.port.queued()
 	s.Strangers.Pending = n.transport.Handshakes.Used()
 	s.Refusal = n.verifier.refusal()
 	n.dialer.addCounts(&s)
@@ -244,8 +239,7 @@ func (a nodeAPI) Usage() []meter.Limit {
 		meter.Count("services", services, codec.MaxServices, ""),
 		meter.Bytes("fetched_service_bytes", fetched, roster.MaxWeight, ""),
 		meter.Bytes("state_bytes", n.sharing.Largest(), MaxState, ""),
-		meter.Count("gossip_queue", n.gossip.queued(), gossipQueue, ""),
-		meter.Count("gossip_inbound_queue", n.inbox.queued(), inboxMessages, ""),
+		meter.Count("gossip_inbound_queue", n.port.queued(), inboxMessages, ""),
 		meter.Count("gossip_handshakes", n.transport.Handshakes.Used(), mlnet.MaxHandshakes, ""),
 	}
 }

@@ -227,7 +227,7 @@ func assertedTypes(node ast.Node) (asserted []ast.Expr) {
 
 // The interfaces of the public packages require a few names that users should not call. No more may be added.
 func TestNoNewNameIsExportedForSiblings(t *testing.T) {
-	const required = 14
+	const required = 12
 	count := 0
 	for _, s := range product(t) {
 		text, err := os.ReadFile(filepath.Join("../..", s.path))

@@ -59,12 +59,12 @@ func TestSlowFrameDoesNotTimeOut(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		a, b := net.Pipe()
 		go func() {
-			for _, next := range AppendFrame(nil, wire.FrameState, make([]byte, 100)) {
+			for _, next := range AppendFrame(nil, wire.FrameMsg, make([]byte, 100)) {
 				time.Sleep(2 * heartbeat)
 				_, _ = b.Write([]byte{next})
 			}
 		}()
-		if kind, body, err := newEnd(a).Read(); kind != wire.FrameState || len(body) != 100 {
+		if kind, body, err := newEnd(a).Read(); kind != wire.FrameMsg || len(body) != 100 {
 			t.Errorf("got kind %d, %d bytes, %v; want a state frame of 100 bytes", kind, len(body), err)
 		}
 	})
@@ -90,7 +90,7 @@ func (replay) SetReadDeadline(time.Time) error { return nil }
 
 func FuzzRead(f *testing.F) {
 	fuzzing.Add(f, AppendFrame(nil, wire.FrameHeartbeat, wire.Heartbeat(time.Second)))
-	fuzzing.Add(f, []byte{0, 0xff, 0xff, 0xff, wire.FrameState})
+	fuzzing.Add(f, []byte{0, 0xff, 0xff, 0xff, wire.FrameMsg})
 	fuzzing.Add(f, wire.Message(wire.KindError, "Error", "no"))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		read := func() (byte, []byte, error) { return newEnd(replay{Reader: bytes.NewReader(b)}).Read() }

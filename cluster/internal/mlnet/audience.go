@@ -32,9 +32,6 @@ func isGossip(message []byte) bool {
 	switch message[0] {
 	case wire.KindAlive, wire.KindSuspect, wire.KindDead:
 		return true
-	case wire.KindUser:
-		msg := message[1:]
-		return len(msg) >= wire.MsgHeader && msg[1] == wire.MsgGossip
 	}
 	return false
 }

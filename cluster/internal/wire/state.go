@@ -13,7 +13,6 @@ import (
 const (
 	MaxRecords  = 64
 	MaxDeparted = 512
-	MaxConsumer = 192 << 10 // bytes
 	maxState    = 256 << 10 // bytes
 )
 
@@ -27,13 +26,12 @@ const (
 //	version   1 byte: 1, or 2 with certificates
 //	sender    an Instance
 //	entries   2 bytes count, then Departed (version 1) or the sized Records (version 2)
-//	consumer  4 bytes length, then the state of the gossip consumer
+//	ignored   4 bytes length, then that many bytes
 type State struct {
 	From     Instance
 	Signed   bool
 	Departed []Instance // the instances that left most recently
 	Records  [][]byte   // the sender's record, records that memberlist lacks, and those of nodes that recently left
-	Consumer []byte
 }
 
 // Instance identifies one run of a node. It is encoded as an 8-byte ID, a 1-byte length, and the name.
@@ -63,7 +61,7 @@ func (s *State) Append(b []byte) []byte {
 	for _, r := range s.Records {
 		b = append(b, Sized(r)...)
 	}
-	return append(binary.BigEndian.AppendUint32(b, uint32(len(s.Consumer))), s.Consumer...)
+	return binary.BigEndian.AppendUint32(b, 0)
 }
 
 // StateHead is how much of an encoded State [SenderOf] needs, in bytes.
@@ -79,7 +77,7 @@ func SenderOf(head []byte) (_ Instance, ok bool) {
 
 var errState = errors.New("malformed state")
 
-// ParseState decodes a State, accepting only what Append could have written. The result aliases b.
+// ParseState decodes a State. The result aliases b.
 func ParseState(b []byte) (*State, error) {
 	if len(b) > maxState {
 		return nil, &codec.LimitError{What: "state", Size: len(b), Limit: maxState}
@@ -101,14 +99,12 @@ func ParseState(b []byte) (*State, error) {
 			s.Departed = append(s.Departed, r.instance())
 		}
 	}
-	s.Consumer = r.sized(4)
+	r.sized(4)
 	switch {
 	case r.truncated || len(r.b) > 0:
 		return nil, fmt.Errorf("%w: its lengths do not add up to %d bytes", errState, len(b))
 	case s.From.invalid() || slices.ContainsFunc(s.Departed, Instance.invalid):
 		return nil, fmt.Errorf("%w: invalid name or instance", errState)
-	case len(s.Consumer) > MaxConsumer:
-		return nil, &codec.LimitError{What: "gossip state", Size: len(s.Consumer), Limit: MaxConsumer}
 	}
 	return s, nil
 }

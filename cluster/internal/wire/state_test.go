@@ -13,9 +13,9 @@ import (
 
 func TestPeerState(t *testing.T) {
 	for _, s := range []State{
-		{From: Instance{"a", 1}, Consumer: []byte{}},
-		{From: Instance{"node1", 1 << 63}, Departed: []Instance{{"b", 2}, {"c-3", 3}}, Consumer: []byte("state")},
-		{From: Instance{"node1", 1 << 63}, Signed: true, Records: [][]byte{[]byte("record")}, Consumer: []byte("state")},
+		{From: Instance{"a", 1}},
+		{From: Instance{"node1", 1 << 63}, Departed: []Instance{{"b", 2}, {"c-3", 3}}},
+		{From: Instance{"node1", 1 << 63}, Signed: true, Records: [][]byte{[]byte("record")}},
 	} {
 		b := s.Append(nil)
 		got, err := ParseState(b)
@@ -36,13 +36,12 @@ func TestPeerState(t *testing.T) {
 		t.Errorf("unknown version: got %v, want a VersionError", err)
 	}
 	var limit *codec.LimitError
-	for _, s := range []State{
-		{From: Instance{"a", 1}, Consumer: make([]byte, MaxConsumer+1)},
-		{From: Instance{"a", 1}, Consumer: make([]byte, maxState)},
-	} {
-		if _, err := ParseState(s.Append(nil)); !errors.As(err, &limit) {
-			t.Errorf("oversized state: got %v, want a LimitError", err)
-		}
+	if _, err := ParseState(make([]byte, maxState+1)); !errors.As(err, &limit) {
+		t.Errorf("oversized state: got %v, want a LimitError", err)
+	}
+	empty := (&State{From: Instance{"a", 1}}).Append(nil)
+	if _, err := ParseState(append(empty[:len(empty)-1], 2, 'h', 'i')); err != nil {
+		t.Errorf("with ignored bytes: %v", err)
 	}
 	many := State{From: Instance{"a", 1}, Departed: slices.Repeat([]Instance{{"b", 2}}, MaxDeparted+1)}
 	if _, err := ParseState(many.Append(nil)); !errors.Is(err, errState) {
@@ -59,8 +58,8 @@ func TestPeerState(t *testing.T) {
 func FuzzParseState(f *testing.F) {
 	for _, s := range []State{
 		{From: Instance{"a", 1}},
-		{From: Instance{"node1", 1 << 63}, Departed: []Instance{{"b", 2}, {"c-3", 3}}, Consumer: []byte("state")},
-		{From: Instance{"a", 1}, Signed: true, Records: [][]byte{[]byte("record"), nil}, Consumer: []byte("state")},
+		{From: Instance{"node1", 1 << 63}, Departed: []Instance{{"b", 2}, {"c-3", 3}}},
+		{From: Instance{"a", 1}, Signed: true, Records: [][]byte{[]byte("record"), nil}},
 	} {
 		fuzzing.Add(f, s.Append(nil))
 	}
@@ -69,7 +68,10 @@ func FuzzParseState(f *testing.F) {
 	f.Fuzz(func(t *testing.T, b []byte) {
 		fuzzing.Allocs(t, len(b), func() { _, _ = ParseState(b) })
 		s, err := ParseState(b)
-		if err == nil && !bytes.Equal(s.Append(nil), b) {
+		if err != nil {
+			return
+		}
+		if encoded := s.Append(nil); !bytes.HasPrefix(b, encoded[:len(encoded)-4]) { // without the ignored field
 			t.Errorf("%x was accepted but encodes differently", b)
 		}
 	})

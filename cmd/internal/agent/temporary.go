@@ -46,7 +46,6 @@ type TemporaryConfig struct {
 
 const (
 	newTargetTimeout = 500 * time.Millisecond // for the target to appear, without SendOptions.Wait
-	flushTimeout     = 2 * time.Second        // for a best-effort broadcast to be gossiped
 	leaveTimeout     = 500 * time.Millisecond // for announcing that the node leaves
 )
 
@@ -171,23 +170,20 @@ func (c *Temporary) Deliver(ctx context.Context, d api.Delivery) (api.Result, er
 	switch {
 	case err != nil:
 	case d.IsGossip():
-		c.flushGossip(ctx)
+		err = c.awaitCarrier(ctx, d.Topic)
 	case d.Kind == api.KindPublish && !d.Acked:
 		err = c.flushPublished(ctx, d.Topic, dropped)
 	}
 	return r, err
 }
 
-// flushGossip waits until the gossip queue is empty, for up to flushTimeout. By then some members have the message
-// and will forward it.
-func (c *Temporary) flushGossip(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, flushTimeout)
-	defer cancel()
-	for c.Cluster.Stats().GossipQueued > 0 {
-		if !await.Sleep(ctx, 10*time.Millisecond) {
-			return
-		}
+// awaitCarrier waits until a member has taken over a best-effort broadcast.
+func (c *Temporary) awaitCarrier(ctx context.Context, topic string) error {
+	if friend.Of(c.Cast).AwaitCarrier(ctx) {
+		return nil
 	}
+	return api.Explain(api.CodeNoReply, api.Unknown, fmt.Sprintf("no member has acknowledged the broadcast to %q (%s)", topic, api.Unknown),
+		api.Advise("%s checks the members", api.Command("doctor")), nil)
 }
 
 // flushPublished waits until a published message has been sent. dropped is the count of dropped messages from before

@@ -17,12 +17,12 @@ import (
 
 func withoutRelays(cfg *parley.Config) { cfg.Mail.Relay = unicast.RelayOff }
 
-func TestGossipReachesAMemberThatTheSenderCannotReach(t *testing.T) {
+func TestMessagesReachAMemberThatTheSenderCannotReach(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		nodes := w.members(5, withoutRelays)
 		w.CutLink("node0", "node4")
 		w.offer(2, 20*time.Second, nodes[0])
-		w.wantDelivered(time.Minute, names(nodes...)...) // state exchanges with random members repair what gossip misses
+		w.wantDelivered(3*time.Second, names(nodes...)...)
 		if latencies, _ := w.tally("node4"); latencies[len(latencies)/2] > time.Second {
 			t.Errorf("got a median latency of %v, want at most a second", latencies[len(latencies)/2])
 		}
@@ -54,7 +54,7 @@ func TestMessagesSpreadAfterTheirSenderCrashes(t *testing.T) {
 				w.burst(nodes[0], count)
 				w.wantDelivered(50*ms, "node1")
 				w.Kill("node0")
-				w.offer(200, 5*time.Second, nodes[2]) // displaces the messages from the state exchanges
+				w.offer(200, 5*time.Second, nodes[2])
 				w.wantDelivered(25*time.Second, names(nodes[1:]...)...)
 			})
 		})
@@ -156,9 +156,8 @@ func TestMemberCatchesUpOnTheEndOfALongPartition(t *testing.T) {
 		w.offer(50, 20*time.Second, nodes[0])
 		w.Heal()
 		time.Sleep(time.Minute)
-		_, missing := w.tally("node2")
-		if dropped := nodes[0].Cluster.Stats().GossipDropped; missing != 7 || dropped != 7 {
-			t.Errorf("%d messages are missing and %d were counted, want 7", missing, dropped)
+		if missing := w.wantCounted(nodes...); missing != 7 {
+			t.Errorf("%d messages are missing, want 7", missing)
 		}
 	})
 }
@@ -169,7 +168,7 @@ func TestBacklogIsAcceptedAfterAFloodFromAnotherSender(t *testing.T) {
 		w := newWorld(t, false)
 		nodes := w.members(3, withoutRelays)
 		w.CutLink("node0", "node2")
-		w.burst(nodes[0], 1000) // gossip delivers some of the newest messages before the older ones
+		w.burst(nodes[0], 1000)
 		time.Sleep(3 * time.Second)
 		for range 34 {
 			w.burst(nodes[1], 2000)
@@ -177,20 +176,6 @@ func TestBacklogIsAcceptedAfterAFloodFromAnotherSender(t *testing.T) {
 		}
 		w.Heal()
 		w.wantDelivered(time.Minute, "node2")
-	})
-}
-
-func TestRepairsLeaveGossipCapacityForLeaves(t *testing.T) {
-	testwait.LongOnly(t)
-	simulate(t, func(t *testing.T, w *world) {
-		nodes := w.members(4, withoutRelays)
-		leaf := w.leaf("leaf")
-		w.CutLink("node0", "node3")
-		for range 20 {
-			w.offer(50, time.Second, nodes[0])
-			w.send(leaf)
-		}
-		w.wantNoRefusal()
 	})
 }
 
@@ -212,10 +197,13 @@ func TestNewMemberGetsOnlyLaterMessages(t *testing.T) {
 		nodes := w.members(3)
 		w.burst(nodes[0], 500)
 		time.Sleep(10 * ms)
-		w.Kill("node0") // its messages are adopted after the new member has joined
+		w.Kill("node0")
 		w.start("late")
 		w.offer(100, 20*time.Second, nodes[1])
-		time.Sleep(time.Second)
+		time.Sleep(time.Minute)
+		if told := w.laggedAt("late"); told > 0 {
+			t.Errorf("the new member was told that it missed %d messages", told)
+		}
 		if latencies, missing := w.tally("late"); len(latencies) != 2000 || missing != 500 {
 			t.Errorf("got %d messages and lacks %d, want the 2000 later ones and none of the 500 earlier ones", len(latencies), missing)
 		}

@@ -59,6 +59,30 @@ func TestEveryMemberGetsEveryMessage(t *testing.T) {
 	}
 }
 
+func TestLargeClustersCarryAHundredPerSecond(t *testing.T) {
+	testwait.LongOnly(t)
+	for _, size := range []int{102, 300} {
+		t.Run(fmt.Sprint(size, " members"), func(t *testing.T) { testLargeCluster(t, size) })
+	}
+}
+
+func TestThousandMembers(t *testing.T) {
+	testwait.LongOnly(t)
+	testLargeCluster(t, 1000)
+}
+
+func testLargeCluster(t *testing.T, size int) {
+	simulate(t, func(t *testing.T, w *world) {
+		nodes := w.members(size)
+		wantNoFailure := watchFailures(t, nodes)
+		w.offer(100, 3*time.Second, nodes[0])
+		w.wantNoRefusal()
+		latencies := w.wantDelivered(50*ms, names(nodes...)...)
+		t.Logf("%d deliveries, median %v, slowest %v", len(latencies), latencies[len(latencies)/2], latencies[len(latencies)-1])
+		wantNoFailure()
+	})
+}
+
 func TestLoneMessageLeavesImmediatelyAndCausesNoLastingTraffic(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		nodes := w.members(5)
@@ -111,12 +135,10 @@ func TestSlowLinkDelaysNoOtherMember(t *testing.T) {
 		w.wantNoRefusal()
 		w.wantDelivered(20*ms, "node1", "node2")
 
-		// The slow member falls behind by more than the sender keeps, and the sender reports that.
+		// The slow member falls behind by more than any node keeps, and counts what it missed.
 		time.Sleep(3 * time.Minute)
-		_, missing := w.tally(slow.Name())
-		dropped := int(sender.Cluster.Stats().GossipDropped)
-		if missing == 0 || dropped < missing || len(w.warnings("too slow or unreachable")) == 0 {
-			t.Errorf("%d messages are missing and %d were counted; warnings: %q", missing, dropped, w.warnings(""))
+		if w.wantCounted(nodes...) == 0 {
+			t.Error("no message is missing")
 		}
 		wantNoFailure()
 	})
@@ -132,7 +154,7 @@ func TestHungHandlerDelaysNoOtherMember(t *testing.T) {
 			})
 		})
 		nodes := w.members(2)
-		w.offer(5000, 3*time.Second, nodes[0])
+		w.offer(5000, 4*time.Second, nodes[0])
 		w.wantNoRefusal()
 		w.wantDelivered(20*ms, "node1")
 		if s := hung.Broadcast.Stats(); s.Dropped == 0 || int(s.Dropped)+s.QueueMessages+1 != len(w.sent) {

@@ -22,11 +22,7 @@ func TestHomesForwardToTheirLeaves(t *testing.T) {
 		w.burst(nodes[0], 1000)
 		w.offer(500, 4*time.Second, nodes[:3]...)
 		w.wantDelivered(100*ms, names(nodes...)...)
-
-		// Direct broadcasts do not use the gossip budget, which a leaf needs for its own.
-		w.burst(nodes[3], 5)
 		w.wantNoRefusal()
-		w.wantDelivered(time.Minute, names(nodes...)...)
 	})
 }
 
@@ -54,7 +50,7 @@ func (w *world) open(name string, hasMessenger bool, gossipOf func(*cluster.Node
 	}
 	var b *broadcast.Broadcaster
 	if gossipOf != nil {
-		b, err = broadcast.Open(gossipOf(node), sender, w.handler(name), broadcast.Config{Logger: w.logger()})
+		b, err = broadcast.Open(gossipOf(node), sender, w.handler(name), w.broadcastConfig(name))
 		must(w.t, err)
 		w.t.Cleanup(func() { must(w.t, b.Close()) })
 	}
@@ -80,15 +76,13 @@ func TestNodesWithOtherComponentsReceiveHeavyTraffic(t *testing.T) {
 		w.burst(nodes[0], 1000)
 		w.offer(500, 3*time.Second, nodes[0])
 		receivers := []string{"node0", "node1", "no-messenger", "small-messages", "custom-gossip"}
-		w.wantDelivered(2*time.Second, receivers...)
+		w.wantDelivered(20*ms, receivers...)
 
-		// Some of these nodes gossip, and some do not relay, so a message may need several state exchanges.
-		time.Sleep(time.Minute)
 		for name, b := range senders {
 			w.sendWith(name, b)
 		}
 		w.wantNoRefusal()
-		w.wantDelivered(time.Minute, receivers...)
+		w.wantDelivered(20*ms, receivers...)
 		time.Sleep(3 * time.Minute)
 		if dropped := nodes[0].Cluster.Stats().GossipDropped; dropped > 0 {
 			t.Errorf("%d messages were dropped for the nodes without a Broadcaster; warnings: %q", dropped, w.warnings(""))
@@ -106,30 +100,6 @@ func TestHomeWithACustomGossipForwardsToItsLeaves(t *testing.T) {
 		w.leaf("leaf")
 		w.offer(2, 5*time.Second, sender)
 		w.wantDelivered(time.Second, "home", "leaf")
-	})
-}
-
-// countingGossip overrides the Gossip method of the node that it embeds.
-type countingGossip struct {
-	*cluster.Node
-	calls chan struct{}
-}
-
-func (g countingGossip) Gossip(payload []byte, relay bool) error {
-	g.calls <- struct{}{}
-	return g.Node.Gossip(payload, relay)
-}
-
-func TestDecoratedGossipSeesEveryMessageOfItsNode(t *testing.T) {
-	simulate(t, func(t *testing.T, w *world) {
-		w.members(2)
-		calls := make(chan struct{}, 100)
-		b := w.open("decorated", true, func(n *cluster.Node) broadcast.Gossip { return countingGossip{n, calls} })
-		w.sendWith("decorated", b)
-		w.wantDelivered(time.Second, "node0", "node1")
-		if len(calls) != 1 {
-			t.Errorf("got %d calls of Gossip, want 1", len(calls))
-		}
 	})
 }
 

@@ -41,6 +41,7 @@ type world struct {
 	sent     []sentMessage                       // by number
 	refused  int                                 // messages that got ErrGossipBusy
 	received map[string]map[uint64]time.Duration // the latencies, by receiver and number
+	lagged   map[string]int                      // the sum of the calls of OnLagged, by receiver
 }
 
 type sentMessage struct {
@@ -55,7 +56,7 @@ func simulate(t *testing.T, test func(*testing.T, *world)) {
 }
 
 func newWorld(t *testing.T, isSecured bool) *world {
-	w := &world{t: t, isSecured: isSecured, received: make(map[string]map[uint64]time.Duration)}
+	w := &world{t: t, isSecured: isSecured, received: make(map[string]map[uint64]time.Duration), lagged: make(map[string]int)}
 	if isSecured {
 		w.Cluster = parleytest.NewSecured(t)
 	} else {
@@ -96,8 +97,35 @@ func (w *world) handler(name string) broadcast.HandlerFunc {
 	}
 }
 
+func (w *world) broadcastConfig(name string) broadcast.Config {
+	return broadcast.Config{Logger: w.logger(), OnLagged: func(missed int) {
+		w.mu.Lock()
+		defer w.mu.Unlock()
+		w.lagged[name] += missed
+	}}
+}
+
+func (w *world) laggedAt(name string) int {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.lagged[name]
+}
+
+// wantCounted checks that each node was told of exactly the messages that it lacks, and returns their total.
+func (w *world) wantCounted(nodes ...*parley.Node) (total int) {
+	w.t.Helper()
+	for _, n := range nodes {
+		_, missing := w.tally(n.Name())
+		if told, counted := w.laggedAt(n.Name()), n.Broadcast.Stats().Dropped; told != missing || int(counted) != missing {
+			w.t.Errorf("%s lacks %d messages, but has counted %d and was told of %d", n.Name(), missing, counted, told)
+		}
+		total += missing
+	}
+	return total
+}
+
 func (w *world) start(name string, changes ...func(*parley.Config)) *parley.Node {
-	cfg := parley.Config{Name: name, BroadcastHandler: w.handler(name), Logger: w.logger()}
+	cfg := parley.Config{Name: name, BroadcastHandler: w.handler(name), Broadcast: w.broadcastConfig(name), Logger: w.logger()}
 	for _, change := range changes {
 		change(&cfg)
 	}

@@ -2,7 +2,6 @@ package broadcast
 
 import (
 	"context"
-	"log/slog"
 	"time"
 )
 
@@ -51,7 +50,11 @@ func (o *outgoing) drain(ctx context.Context) (target uint64) {
 
 func (o *outgoing) isSilentLocked(now time.Time) bool {
 	for _, f := range o.feeds {
-		if f.peer.IsAlive && now.Sub(f.progressed) < drainSilence+o.ackTime(f.peer) {
+		limit := drainSilence + o.ackTime(f.peer)
+		if f.isHandover {
+			limit += 2 * handoverTimeout // time to try other members
+		}
+		if f.peer.IsAlive && now.Sub(f.progressed) < limit {
 			return false
 		}
 	}
@@ -60,15 +63,7 @@ func (o *outgoing) isSilentLocked(now time.Time) bool {
 
 // finish drains the log at shutdown.
 func (o *outgoing) finish(ctx context.Context) {
-	target := o.drain(ctx)
-	o.mu.Lock()
-	lost := int(target - min(o.confirmed, target))
-	o.confirmed = max(o.confirmed, target)
-	o.mu.Unlock()
-	if lost > 0 {
-		o.direct.CountDropped(lost)
-		o.b.log.Warn("stopping before any member has acknowledged the latest best-effort broadcasts; they may be lost", slog.Int("messages", lost))
-	}
+	o.giveUp(o.drain(ctx), "stopping before any member has acknowledged the latest best-effort broadcasts; they may be lost")
 }
 
 func (o *outgoing) close() {

@@ -134,7 +134,7 @@ func TestEveryAcceptedMessageFitsTheSmallestBatch(t *testing.T) {
 	now := time.Now()
 	header := batchHeader{carrier: 1, first: 1 << 62}
 	for size := minBatch - 100; size <= minBatch; size++ {
-		entries := []logEntry{sealedEntry(string(make([]byte, 300)), string(make([]byte, size-300)), now.Add(-maxRecentAge))}
+		entries := []logEntry{sealedEntry(string(make([]byte, 300)), string(make([]byte, size-300)), now.Add(-retention))}
 		batch, _ := encodeBatch(header, nil, entries, maxBatch, now)
 		if _, _, err := readBatch(batch, nil); err == nil && len(batch) > minBatch {
 			t.Errorf("accepted a message of %d bytes, whose batch has %d", size, len(batch))

@@ -7,20 +7,29 @@ import (
 
 	"pgregory.net/rapid"
 
+	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/testutil/property"
 )
 
 // sharedBytes backs the payloads whose content does not matter.
 var sharedBytes = make([]byte, 4<<20)
 
-// payloadCharged returns a payload that counts as size bytes in a log or among the held messages.
+// payloadCharged returns a payload that counts as size bytes in a log.
 func payloadCharged(size int) []byte { return sharedBytes[:size-entryOverhead] }
+
+func newLogEntry(payload []byte, sealed bool, born time.Time) logEntry {
+	e := logEntry{payload: payload, envelope: payload, born: born}
+	if sealed {
+		e.seal, e.envelope, _ = codec.ParseSealed(payload)
+	}
+	return e
+}
 
 func TestLogKeepsTheNeededEntriesWithinItsLimits(t *testing.T) {
 	property.Check(t, 300, func(t *rapid.T) {
 		now := time.Unix(1e9, 0)
 		first := rapid.Uint64Range(0, 100).Draw(t, "first")
-		log := outgoingLog{first: first}
+		log := messageLog{first: first}
 		var want []logEntry
 		size := func(entries []logEntry) (bytes int) {
 			for _, e := range entries {

@@ -30,12 +30,12 @@ func signedAs(t *testing.T, signer, origin *fakeNode, topic, body string) []byte
 
 func TestBatchesDeliverOnlyAuthenticAndAllowedMessages(t *testing.T) {
 	transports := map[string]func(t *testing.T, carrier, receiver *fakeNode, batch []byte){
-		"datagram": func(_ *testing.T, _, receiver *fakeNode, batch []byte) { receiver.all.receive(batch) },
+		"datagram": func(_ *testing.T, _, receiver *fakeNode, batch []byte) { receiver.post(batch) },
 		"connection": func(t *testing.T, carrier, receiver *fakeNode, batch []byte) {
-			_, _ = receiver.all.acceptBatch(carrier.asCallerOf(t.Context(), receiver), carrier.name, batch)
+			_, _ = receiver.all.answer(carrier.asCallerOf(t.Context(), receiver), carrier.name, batch)
 		},
 		"connection that claims the origin's name": func(t *testing.T, _, receiver *fakeNode, batch []byte) {
-			_, _ = receiver.all.acceptBatch(t.Context(), "origin", batch)
+			_, _ = receiver.all.answer(t.Context(), "origin", batch)
 		},
 	}
 	for name, transport := range transports {
@@ -49,13 +49,13 @@ func TestBatchesDeliverOnlyAuthenticAndAllowedMessages(t *testing.T) {
 				}
 				batch := batchOf(carrier,
 					signedAs(t, carrier, origin, "news", "forged"),
-					signedAs(t, origin, origin, "news", "adopted"),
+					signedAs(t, origin, origin, "news", "carried"),
 					signedAs(t, carrier, carrier, "secret", "forbidden"),
 					signedAs(t, carrier, carrier, "news", "own"))
 				transport(t, carrier, receiver, batch)
 				transport(t, carrier, receiver, batch)
 				synctest.Wait()
-				if got, want := receiver.got.bodies(), []string{"adopted", "own"}; !slices.Equal(got, want) {
+				if got, want := receiver.got.bodies(), []string{"carried", "own"}; !slices.Equal(got, want) {
 					t.Errorf("got %q, want %q", got, want)
 				}
 				if s := receiver.all.Stats(); s.Unproven != 2 || s.Forbidden != 1 {
@@ -66,41 +66,18 @@ func TestBatchesDeliverOnlyAuthenticAndAllowedMessages(t *testing.T) {
 	}
 }
 
-func TestForgottenMessageIsNotHandledAgainInAnUnsecuredCluster(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		a := newNetwork(t).add("a", nil, Config{})
-		a.all.seen.outOfOrder = newWindow[uint64](2)
-		first := gossipFrom(t, "x", 7, 100, "first")
-		a.all.receive(first)
-		state := a.all.state()
-		a.all.receive(gossipFrom(t, "x", 7, 101, "second"))
-		a.all.receive(gossipFrom(t, "x", 7, 102, "third"))
-		a.all.receive(first)
-		a.all.merge(state, false)
-		a.all.receive(gossipFrom(t, "x", 8, 1, "restarted with an earlier clock"))
-		synctest.Wait()
-		if got, want := a.got.bodies(), []string{"first", "restarted with an earlier clock", "second", "third"}; !slices.Equal(got, want) {
-			t.Errorf("got %q, want %q", got, want)
-		}
-	})
-}
-
-func TestDirectMessagesDoNotDisplaceGossipFromTheState(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		n := newNetwork(t)
-		a, carrier := n.add("a", nil, Config{}), n.member("carrier")
-		gossip := gossipFrom(t, "x", 7, 1, "gossip")
-		a.all.receive(gossip)
-		digest := a.all.digest()
-		for seq := range uint64(2 * maxRecent) {
-			a.all.receive(batchOf(carrier, gossipFrom(t, "carrier", carrier.instance, 1+seq, "direct")))
-		}
-		records, err := parseState(a.all.state(), false)
-		if err != nil || len(records) != maxRecent || !slices.Equal(records[0].payload, gossip) {
-			t.Errorf("got %d messages and %v, want %d that start with the gossiped one", len(records), err, maxRecent)
-		}
-		if a.all.digest() != digest {
-			t.Error("direct messages have changed the digest, so idle nodes would exchange their states")
-		}
-	})
+func TestMessageWithoutACarrierIsCarriedOnceByAMember(t *testing.T) {
+	for _, isLeaf := range []bool{false, true} {
+		synctest.Test(t, func(t *testing.T) {
+			n, nodes := startNodes(t, 2)
+			nodes[0].change(func(s *portState) { s.isLeaf = isLeaf })
+			for range 3 {
+				nodes[0].all.receive(gossipFrom(t, "x", 7, 1, "hello"), true)
+			}
+			want := map[bool]int{false: 1, true: 0}[isLeaf]
+			if sent, handled := len(n.takeSent(nodes[1])), nodes[0].handled(); sent != want || nodes[1].handled() != want || handled != 1 {
+				t.Errorf("on a leaf %v: handled %d messages and sent %d batches, want 1 and %d", isLeaf, handled, sent, want)
+			}
+		})
+	}
 }

@@ -10,7 +10,6 @@ import (
 
 	"pgregory.net/rapid"
 
-	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/testutil/property"
 )
 
@@ -31,7 +30,7 @@ func wantTransports(t *testing.T, sent []transmission, want ...transport) {
 
 func TestLoneMessageIsOneDatagramAndReachesTheLeaves(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		n, nodes := startDirect(t, 2)
+		n, nodes := startNodes(t, 2)
 		nodes[0].send(1, MaxGossip)
 		if got := nodes[1].handled(); got != 1 {
 			t.Errorf("got %d messages without delay, want 1", got)
@@ -39,8 +38,8 @@ func TestLoneMessageIsOneDatagramAndReachesTheLeaves(t *testing.T) {
 		time.Sleep(5 * time.Second)
 		wantTransports(t, n.takeSent(nodes[1]), byDatagram)
 		for _, d := range nodes {
-			if got := d.snapshot().toLeaves; got != 1 || d.gossiped != 0 {
-				t.Errorf("%s sent %d copies to its leaves and gossiped %d, want 1 and 0", d.name, got, d.gossiped)
+			if got := d.snapshot().toLeaves; got != 1 {
+				t.Errorf("%s sent %d copies to its leaves, want 1", d.name, got)
 			}
 		}
 	})
@@ -49,9 +48,9 @@ func TestLoneMessageIsOneDatagramAndReachesTheLeaves(t *testing.T) {
 func TestBacklogUsesDatagramsOnlyIfItIsSmall(t *testing.T) {
 	for backlog, want := range map[int]transport{8 << 10: byDatagram, 8<<10 + 8: byCall} {
 		synctest.Test(t, func(t *testing.T) {
-			n, nodes := startDirect(t, 2)
+			n, nodes := startNodes(t, 2)
 			nodes[1].setFailed(true)
-			nodes[0].send(8, backlog/8-entryOverhead-len(gossipFrom(t, nodes[0].name, 1, 1, "")))
+			nodes[0].send(8, backlog/8-entryOverhead-len(numberedFrom(t, nodes[0].name, 1, 1)))
 			nodes[1].setFailed(false)
 			time.Sleep(time.Second)
 			wantTransports(t, n.takeSent(nodes[1])[:1], want)
@@ -61,19 +60,15 @@ func TestBacklogUsesDatagramsOnlyIfItIsSmall(t *testing.T) {
 
 func TestCaughtUpFeedWaitsBeforeItsNextBatch(t *testing.T) {
 	for name, c := range map[string]struct {
-		prepare func(sender, receiver *directNode)
+		prepare func(sender, receiver *fakeNode)
 		want    []string
 	}{
-		"calls":      {func(_, _ *directNode) {}, []string{"call@0s", "call@2ms"}},
-		"no mailbox": {func(_, receiver *directNode) { receiver.mailbox = false }, []string{"stream@0s", "stream@200ms"}},
-		"released Messenger": {
-			func(sender, _ *directNode) { friend.Of(sender.all).ReleaseMessenger(t.Context()) },
-			[]string{"stream@0s", "stream@200ms"},
-		},
+		"calls":    {func(_, _ *fakeNode) {}, []string{"call@0s", "call@2ms"}},
+		"outdated": {func(_, receiver *fakeNode) { receiver.isOutdated = true }, []string{"stream@0s", "stream@200ms"}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				n, nodes := startDirect(t, 2)
+				n, nodes := startNodes(t, 2)
 				c.prepare(nodes[0], nodes[1])
 				nodes[1].setLink(link{blocksDatagrams: true, delay: ms})
 				nodes[0].send(5, 0)
@@ -86,23 +81,26 @@ func TestCaughtUpFeedWaitsBeforeItsNextBatch(t *testing.T) {
 	}
 }
 
-func TestRejectedCallMakesAFeedUseStreamsForTenSeconds(t *testing.T) {
+func TestMemberWithoutABroadcasterCostsOneCallPerSecond(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		n, nodes := startDirect(t, 2)
-		nodes[1].setLink(link{blocksDatagrams: true, rejectsCalls: true})
-		nodes[0].send(1, 0)
-		nodes[1].setLink(link{blocksDatagrams: true})
-		time.Sleep(9500 * ms)
-		nodes[0].send(1, 0)
+		n, nodes := startNodes(t, 1)
+		bare := n.member("bare")
+		bare.setLink(link{blocksDatagrams: true})
+		for range 1000 {
+			nodes[0].send(1, 0)
+			time.Sleep(5 * ms)
+		}
 		time.Sleep(time.Second)
-		nodes[0].send(1, 0)
-		wantTransports(t, n.takeSent(nodes[1]), byCall, byStream, byStream, byCall)
+		nodes[0].all.Close()
+		if calls, dropped := len(n.takeSent(bare)), nodes[0].snapshot().dropped; calls > 6 || dropped > 0 {
+			t.Errorf("got %d calls and %d dropped messages, want at most 6 and none", calls, dropped)
+		}
 	})
 }
 
 func TestCallsThatTimeOutAreRetriedWithBackoff(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		n, nodes := startDirect(t, 2)
+		n, nodes := startNodes(t, 2)
 		for range 2 { // a success resets the backoff
 			nodes[1].setLink(link{blocksDatagrams: true, isSilent: true})
 			nodes[0].send(1, 0)
@@ -121,13 +119,11 @@ func TestCallsThatTimeOutAreRetriedWithBackoff(t *testing.T) {
 	})
 }
 
-func TestBatchesGrowToWhatTheLinkAndBothNodesCarry(t *testing.T) {
-	limits := rapid.SampledFrom([]int{2 << 10, 5000, 32 << 10, 1 << 20})
+func TestBatchesGrowToWhatTheLinkCarries(t *testing.T) {
 	property.Check(t, 30, func(t *rapid.T) {
 		rapid.SyncTest(t, func(t *rapid.T) {
-			n := newDirectNetwork(t)
-			sender, receiver := n.wrap(n.member("sender")), n.wrap(n.member("receiver"))
-			sender.maxBatch, receiver.maxBatch = limits.Draw(t, "senderLimit"), limits.Draw(t, "receiverLimit")
+			n := newNetwork(t)
+			sender, receiver := n.member("sender"), n.member("receiver")
 			l := link{
 				blocksDatagrams: true,
 				bytesPerSecond:  rapid.SampledFrom([]int{3000, 12_000, 1e6}).Draw(t, "bytesPerSecond"),
@@ -154,7 +150,7 @@ func TestBatchesGrowToWhatTheLinkAndBothNodesCarry(t *testing.T) {
 				if took > 500*ms+4*l.knownRoundTrip {
 					limit = max(limit/2, 2<<10)
 				} else {
-					limit = min(2*limit, sender.maxBatch, receiver.maxBatch)
+					limit = min(2*limit, maxBatch)
 				}
 			}
 			if got, duplicates := receiver.handled(), receiver.all.Stats().GossipDuplicates; got != count || duplicates > 0 {
@@ -166,7 +162,7 @@ func TestBatchesGrowToWhatTheLinkAndBothNodesCarry(t *testing.T) {
 
 func TestBatchLimitGrowsOnlyWithABacklogAndIsResetByAFailure(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		n, nodes := startDirect(t, 2)
+		n, nodes := startNodes(t, 2)
 		sender, receiver := nodes[0], nodes[1]
 		receiver.setLink(link{blocksDatagrams: true})
 		firstBatchOfBacklog := func() int {
@@ -201,9 +197,9 @@ func TestCertificateIsSentOnlyIfTheReceiverMayLackIt(t *testing.T) {
 	for by, l := range map[transport]link{byDatagram: {}, byCall: {blocksDatagrams: true}} {
 		t.Run(string(by), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				n := newDirectNetwork(t)
+				n := newNetwork(t)
 				nodes := n.certified(t, "", "sender", "receiver")
-				sender, receiver := n.wrap(nodes[0]).start(), n.wrap(nodes[1]).start()
+				sender, receiver := nodes[0].start(), nodes[1].start()
 				receiver.setLink(l)
 				sendAndWait := func(delay time.Duration, wantCertificates ...bool) {
 					t.Helper()

@@ -4,7 +4,6 @@ import (
 	"errors"
 	"maps"
 	"math"
-	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -18,10 +17,10 @@ const ms = time.Millisecond
 
 var anyLink = rapid.SampledFrom([]link{
 	{}, {delay: 30 * ms}, {delay: 300 * ms}, {bytesPerSecond: 20_000, blocksDatagrams: true},
-	{losesDatagrams: true}, {losesAcks: true}, {losesDatagrams: true, rejectsCalls: true}, {isSilent: true},
+	{losesDatagrams: true}, {losesAcks: true}, {isSilent: true},
 })
 
-func timesHandled(d *directNode) map[key]int {
+func timesHandled(d *fakeNode) map[key]int {
 	synctest.Wait()
 	times := make(map[key]int)
 	for _, m := range d.got.msgs {
@@ -31,12 +30,8 @@ func timesHandled(d *directNode) map[key]int {
 }
 
 // sendUnderFaults broadcasts from random nodes while links and members fail. It returns the number of messages.
-func sendUnderFaults(t *rapid.T, nodes []*directNode) (sent int) {
-	anyNode := rapid.Map(rapid.IntRange(0, len(nodes)-1), func(i int) *directNode { return nodes[i] })
-	for _, d := range nodes {
-		budget := rapid.SampledFrom([]int{0, 3, 1000}).Draw(t, "gossipBudget")
-		d.change(func(s *directState) { s.gossipBudget = budget })
-	}
+func sendUnderFaults(t *rapid.T, nodes []*fakeNode) (sent int) {
+	anyNode := rapid.Map(rapid.IntRange(0, len(nodes)-1), func(i int) *fakeNode { return nodes[i] })
 	for range 6 {
 		anyNode.Draw(t, "receiver").setLink(anyLink.Draw(t, "link"))
 		anyNode.Draw(t, "suspect").setFailed(rapid.Bool().Draw(t, "isFailed"))
@@ -48,10 +43,10 @@ func sendUnderFaults(t *rapid.T, nodes []*directNode) (sent int) {
 	return sent
 }
 
-func TestEveryMemberHandlesEachDirectMessageOnceAfterFaults(t *testing.T) {
+func TestEveryMemberHandlesEachMessageOnceAfterFaults(t *testing.T) {
 	property.Check(t, 40, func(t *rapid.T) {
 		rapid.SyncTest(t, func(t *rapid.T) {
-			_, nodes := startDirect(t, rapid.IntRange(2, 4).Draw(t, "nodes"))
+			_, nodes := startNodes(t, rapid.IntRange(2, 4).Draw(t, "nodes"))
 			sent := sendUnderFaults(t, nodes)
 			for _, d := range nodes {
 				d.setLink(link{})
@@ -78,7 +73,7 @@ func TestEveryMemberHandlesEachDirectMessageOnceAfterFaults(t *testing.T) {
 func TestSurvivorsAgreeOnTheMessagesOfACrashedSender(t *testing.T) {
 	property.Check(t, 40, func(t *rapid.T) {
 		rapid.SyncTest(t, func(t *rapid.T) {
-			_, nodes := startDirect(t, 4)
+			_, nodes := startNodes(t, 4)
 			sender, survivors := nodes[0], nodes[1:]
 			for range 3 {
 				for _, d := range survivors {
@@ -92,7 +87,11 @@ func TestSurvivorsAgreeOnTheMessagesOfACrashedSender(t *testing.T) {
 			for _, d := range survivors {
 				d.setLink(link{})
 			}
-			time.Sleep(5 * time.Second)
+			time.Sleep(2 * fedTime)
+			for i, from := range survivors {
+				from.offerTo(survivors[(i+1)%len(survivors)])
+				time.Sleep(15 * time.Second)
+			}
 
 			want := make(map[key]int)
 			for _, d := range survivors {
@@ -109,39 +108,13 @@ func TestSurvivorsAgreeOnTheMessagesOfACrashedSender(t *testing.T) {
 	})
 }
 
-func TestOnlyUnsettledMessagesOfADepartedSenderAreAdopted(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		n, nodes := startDirect(t, 3)
-		sender, adopter, behind := nodes[0], nodes[1], nodes[2]
-		sender.send(3, 0)
-		behind.setLink(link{isSilent: true})
-		sender.send(2, 0)
-		time.Sleep(10 * time.Second)
-		if got := len(n.takeSent(adopter)); got != 5 || adopter.outgoingLog().bytes > 0 {
-			t.Fatalf("got %d batches and %d adopted bytes while the sender is alive, want 5 and 0", got, adopter.outgoingLog().bytes)
-		}
-
-		// The adopter knows that every member has the first three messages, so it must resend only the last two.
-		sender.setDown()
-		sender.setFailed(true)
-		behind.setLink(link{})
-		time.Sleep(adoptionInterval / 2)
-		if got := behind.handled(); got != 3 {
-			t.Errorf("got %d messages before the second check of the carrier, want 3", got)
-		}
-		time.Sleep(5 * adoptionInterval / 2)
-		if got, duplicates := behind.handled(), behind.all.Stats().GossipDuplicates; got != 5 || duplicates != 0 {
-			t.Errorf("got %d messages and %d duplicates, want 5 and 0", got, duplicates)
-		}
-	})
-}
-
 func TestNewMemberGetsOnlyLaterMessages(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		n, nodes := startDirect(t, 2)
+		n, nodes := startNodes(t, 2)
 		nodes[1].setLink(link{isSilent: true}) // keeps the messages in the log
 		nodes[0].send(2, 0)
-		late := n.wrap(n.member("late")).start()
+		time.Sleep(ms)
+		late := n.member("late").start()
 		nodes[0].send(1, 0)
 		if got := late.handled(); got != 1 {
 			t.Errorf("got %d messages, want 1", got)
@@ -151,11 +124,11 @@ func TestNewMemberGetsOnlyLaterMessages(t *testing.T) {
 
 func TestRemovedMemberIsNotRetried(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		n, nodes := startDirect(t, 2)
+		n, nodes := startNodes(t, 2)
 		sender, removed := nodes[0], nodes[1]
 		removed.setLink(link{isSilent: true})
 		sender.send(1, 0)
-		removed.change(func(s *directState) { s.isRemoved = true })
+		removed.change(func(s *portState) { s.isRemoved = true })
 		time.Sleep(2 * time.Second)
 		n.takeSent(removed)
 		time.Sleep(5 * time.Second)
@@ -168,7 +141,7 @@ func TestRemovedMemberIsNotRetried(t *testing.T) {
 
 func TestMessagesThatAMemberMissedAreCountedWhenItReturns(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		_, nodes := startDirect(t, 2)
+		_, nodes := startNodes(t, 2)
 		sender, absent := nodes[0], nodes[1]
 		sender.send(1, 0)
 		absent.setFailed(true)
@@ -177,59 +150,10 @@ func TestMessagesThatAMemberMissedAreCountedWhenItReturns(t *testing.T) {
 			time.Sleep(50 * time.Second)
 		}
 		time.Sleep(30 * time.Second) // only the last four are under two minutes old
-		if got := sender.snapshot().dropped; got != 0 {
-			t.Errorf("got %d dropped messages while the member is failed, want 0", got)
-		}
 		absent.setFailed(false)
-		time.Sleep(time.Second)
-		if handled, dropped := absent.handled(), sender.snapshot().dropped; handled != 1+4 || dropped != 2+3 {
+		time.Sleep(gapPatience + 2*time.Second)
+		if handled, dropped := absent.handled(), absent.all.Stats().Dropped; handled != 1+4 || dropped != 2+3 {
 			t.Errorf("got %d handled and %d dropped messages, want 5 and 5", handled, dropped)
-		}
-	})
-}
-
-func TestMessagesForASilentMemberAreGossipedOnceWithinTheBudget(t *testing.T) {
-	property.Check(t, 20, func(t *rapid.T) {
-		rapid.SyncTest(t, func(t *rapid.T) {
-			_, nodes := startDirect(t, 2)
-			sender, silent := nodes[0], nodes[1]
-			roundTrip := rapid.SampledFrom([]time.Duration{0, 100 * ms}).Draw(t, "roundTrip")
-			count := rapid.SampledFrom([]int{1, 2, 5, 9, 260}).Draw(t, "count")
-			budget := rapid.IntRange(0, 6).Draw(t, "budget")
-			silent.setLink(link{isSilent: true, knownRoundTrip: roundTrip})
-			sender.change(func(s *directState) { s.gossipBudget = budget })
-			sender.send(count, 0)
-			var want [][]byte
-			for _, e := range sender.outgoingLog().entries[max(0, count-256):] {
-				want = append(want, e.payload)
-			}
-			checkAfter := func(delay time.Duration, want [][]byte) {
-				time.Sleep(delay)
-				synctest.Wait()
-				if got := sender.snapshot().gossipedAgain; !slices.EqualFunc(got, want, slices.Equal) {
-					t.Fatalf("gossiped %x, want %x", got, want)
-				}
-			}
-			checkAfter(400*ms+2*roundTrip, nil)
-			checkAfter(100*ms, want[:min(budget, len(want))])
-			sender.change(func(s *directState) { s.gossipBudget = 1000 })
-			checkAfter(300*ms, want)
-			if got, want := sender.all.digest(), silent.all.digest(); got != want {
-				t.Fatalf("the sender's digest is %x, want the receiver's %x", got, want)
-			}
-		})
-	})
-}
-
-func TestMessagesForAFailedMemberAreNotGossiped(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		_, nodes := startDirect(t, 3)
-		nodes[0].change(func(s *directState) { s.gossipBudget = 1 })
-		nodes[1].setFailed(true)
-		nodes[0].send(1, 0)
-		time.Sleep(5 * time.Second)
-		if got := len(nodes[0].snapshot().gossipedAgain); got != 0 {
-			t.Errorf("got %d gossiped messages, want 0", got)
 		}
 	})
 }
@@ -238,20 +162,20 @@ func TestSenderRefusesMessagesOnlyIfEveryMemberIsFarBehind(t *testing.T) {
 	for name, c := range map[string]struct {
 		backlog int
 		age     time.Duration
-		other   directState // of a second member
+		other   portState // of a second member
 		want    error
 	}{
-		"long and old backlog":       {257, 5*time.Second + 1, directState{link: link{isSilent: true}}, errLinkBusy},
-		"short backlog":              {256, 5*time.Second + 1, directState{link: link{isSilent: true}}, nil},
-		"recent backlog":             {257, 5 * time.Second, directState{link: link{isSilent: true}}, nil},
-		"another member keeps up":    {257, 5*time.Second + 1, directState{}, nil},
-		"the other member is failed": {257, 5*time.Second + 1, directState{isFailed: true}, errLinkBusy},
+		"long and old backlog":       {257, 5*time.Second + 1, portState{link: link{isSilent: true}}, errLinkBusy},
+		"short backlog":              {256, 5*time.Second + 1, portState{link: link{isSilent: true}}, nil},
+		"recent backlog":             {257, 5 * time.Second, portState{link: link{isSilent: true}}, nil},
+		"another member keeps up":    {257, 5*time.Second + 1, portState{}, nil},
+		"the other member is failed": {257, 5*time.Second + 1, portState{isFailed: true}, errLinkBusy},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				_, nodes := startDirect(t, 3)
+				_, nodes := startNodes(t, 3)
 				nodes[1].setLink(link{isSilent: true})
-				nodes[2].change(func(s *directState) { *s = c.other })
+				nodes[2].change(func(s *portState) { s.link, s.isFailed = c.other.link, c.other.isFailed })
 				nodes[0].send(c.backlog, 0)
 				time.Sleep(c.age)
 				if err := nodes[0].all.BestEffort("t", nil); !errors.Is(err, c.want) {
@@ -264,16 +188,14 @@ func TestSenderRefusesMessagesOnlyIfEveryMemberIsFarBehind(t *testing.T) {
 
 func TestSenderRefusesMessagesBeyondHalfALogAndReportsTheRate(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		_, nodes := startDirect(t, 2)
+		_, nodes := startNodes(t, 2)
 		sender, member := nodes[0], nodes[1]
 		member.setLink(link{delay: 40 * ms})
 		sender.send(1, 0)
 		time.Sleep(time.Second)
 		member.setLink(link{isSilent: true})
 		for range 4 {
-			if err := sender.all.outgoing.admit(payloadCharged(1 << 20)); err != nil {
-				t.Fatal(err)
-			}
+			sender.all.outgoing.add(newLogEntry(payloadCharged(1<<20), false, time.Now()))
 		}
 		sender.send(1, 0)
 		err := sender.all.BestEffort("t", nil)
@@ -285,8 +207,8 @@ func TestSenderRefusesMessagesBeyondHalfALogAndReportsTheRate(t *testing.T) {
 
 func TestMessageOverTheRateLimitIsNotSent(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		n, nodes := startDirect(t, 2)
-		nodes[0].change(func(s *directState) { s.admitErr = errLinkBusy })
+		n, nodes := startNodes(t, 2)
+		nodes[0].change(func(s *portState) { s.admitErr = errLinkBusy })
 		err := nodes[0].all.BestEffort("t", nil)
 		copies := len(n.takeSent(nodes[1])) + nodes[0].snapshot().toLeaves + nodes[0].all.Stats().RecentMessages
 		if !errors.Is(err, errLinkBusy) || copies > 0 {
@@ -297,7 +219,7 @@ func TestMessageOverTheRateLimitIsNotSent(t *testing.T) {
 
 func TestPositionsGrowWhenABroadcasterIsReplaced(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		_, nodes := startDirect(t, 1)
+		_, nodes := startNodes(t, 1)
 		first := nodes[0].outgoingLog().first
 		nodes[0].all.Close()
 		time.Sleep(time.Second)

@@ -1,6 +1,7 @@
 package broadcast
 
 import (
+	"crypto/sha256"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -10,11 +11,11 @@ import (
 	"github.com/parley-mesh/parley/codec"
 )
 
-// A batch carries consecutive messages of a node's outgoing log to one member:
+// A batch carries messages of a node's log to one other node:
 //
 //	magic      1 byte, 0xB1; no envelope starts with it, signed or not
-//	carrier    8 bytes, the instance of the sending node
-//	token      8 bytes, repeated in the acknowledgment of a datagram; 0 on a connection
+//	carrier    8 bytes, the instance of the sending node, or its complement in a handover
+//	token      8 bytes, repeated in the acknowledgment of a datagram; in a call, 1 for a handover and otherwise 0
 //	base       4 bytes, a checksum of the previous seal that the first message refers to; 0 if it does not
 //	first      varint, the position of the first message in the log
 //	unsettled  varint, how many messages before first some live member has not acknowledged
@@ -27,28 +28,27 @@ import (
 // A seal consists of a certificate and a signature, so sharing its prefix saves about 200 bytes per message. The first
 // message shares a prefix with the last seal of the previous batch.
 //
-// A batch sent as a datagram is acknowledged with the byte 0xB2 and its token. A batch sent as a unicast call is
-// answered with the receiver's batch size limit, in 4 bytes. Fixed-size integers are big endian, and varints are those
-// of encoding/binary.
+// A batch sent as a datagram is acknowledged with the byte 0xB2 and its token. A batch sent as a call has an empty
+// reply. Fixed-size integers are big endian, and varints are those of encoding/binary.
 const (
 	batchMagic = 0xB1
 	ackMagic   = 0xB2
+	fetchMagic = 0xB3 // see repair_fetch.go
+
+	handoverToken = 1
+	ageUnit       = time.Millisecond
 
 	fixedBatchHeader = 1 + 8 + 8 + 4
 	ackSize          = 1 + 8
 
-	// minBatch is a batch size, in bytes, that every Messenger accepts.
+	// A feed adapts the size of its batches within these limits, in bytes.
 	minBatch = 2 << 10
 	maxBatch = 256 << 10
 
-	// maxBatchedMessage is the size limit for one message in a batch. It exceeds the size of a gossip packet, and
-	// leaves space in minBatch for the other fields.
+	// maxBatchedMessage is the size limit for one message in a batch. It leaves space in minBatch for the other
+	// fields.
 	maxBatchedMessage = minBatch - 64
 )
-
-func isDirectFormat(payload []byte) bool {
-	return len(payload) > 0 && (payload[0] == batchMagic || payload[0] == ackMagic)
-}
 
 func encodeAck(token uint64) []byte { return binary.BigEndian.AppendUint64([]byte{ackMagic}, token) }
 
@@ -80,7 +80,7 @@ func encodeBatch(h batchHeader, base []byte, entries []logEntry, limit int, now 
 		for shared < min(len(base), len(e.seal)) && base[shared] == e.seal[shared] {
 			shared++
 		}
-		age := min(max(0, now.Sub(e.born)), maxRecentAge)
+		age := min(max(0, now.Sub(e.born)), retention)
 		longer := binary.AppendUvarint(b, uint64(age/ageUnit))
 		longer = binary.AppendUvarint(longer, uint64(shared))
 		longer = appendSized(appendSized(longer, e.seal[shared:]), e.envelope)
@@ -102,7 +102,8 @@ func checksumOf(seal []byte) uint32 {
 	if len(seal) == 0 {
 		return 0
 	}
-	return max(1, uint32(hashOf(seal)))
+	sum := sha256.Sum256(seal)
+	return max(1, binary.BigEndian.Uint32(sum[4:]))
 }
 
 var (
@@ -130,7 +131,7 @@ func openBatch(b []byte) (*batchReader, error) {
 	r.carrier, r.token = binary.BigEndian.Uint64(b[1:]), binary.BigEndian.Uint64(b[9:])
 	r.first = r.number(1 << 62)
 	r.settled = r.first - r.number(r.first)
-	if r.err != nil || r.carrier == gossiped || !r.more() {
+	if r.err != nil || r.carrier == 0 || !r.more() {
 		return nil, errBadBatch
 	}
 	return r, nil
@@ -144,15 +145,15 @@ func (r *batchReader) useBase(seal []byte) error {
 	if r.base != checksumOf(seal) {
 		return errUnknownBase
 	}
-	r.seal = seal
+	r.seal = slices.Clone(seal)
 	return nil
 }
 
 func (r *batchReader) more() bool { return len(r.rest) > 0 }
 
-// next returns the next message, in its gossip encoding, and its age. The result does not alias the batch.
+// next returns the next message, as a signed envelope, and its age. The result does not alias the batch.
 func (r *batchReader) next() (payload []byte, age time.Duration, err error) {
-	age = time.Duration(r.number(uint64(maxRecentAge/ageUnit))) * ageUnit
+	age = time.Duration(r.number(uint64(retention/ageUnit))) * ageUnit
 	shared := r.number(uint64(len(r.seal)))
 	sealRest, envelope := r.sized(), r.sized()
 	if r.err != nil {
@@ -161,7 +162,7 @@ func (r *batchReader) next() (payload []byte, age time.Duration, err error) {
 	if size := int(shared) + len(sealRest) + len(envelope); size > maxBatchedMessage {
 		return nil, 0, fmt.Errorf("batch: %w", &codec.LimitError{What: "message", Size: size, Limit: maxBatchedMessage})
 	}
-	r.seal = slices.Concat(r.seal[:shared], sealRest)
+	r.seal = append(r.seal[:shared], sealRest...)
 	if len(r.seal) == 0 {
 		return slices.Clone(envelope), age, nil
 	}

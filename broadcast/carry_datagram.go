@@ -33,12 +33,12 @@ func (o *outgoing) sendDatagram(f *feed, work backlog) int {
 	work.header.token = token
 	start := time.Now()
 	for attempt := range datagramAttempts {
-		batch, count := encodeBatch(work.header, f.seal, work.entries, o.direct.MaxPacket(), time.Now())
-		if count == 0 || o.direct.SendPacket(work.peer, batch) != nil {
+		batch, count := encodeBatch(work.header, f.seal, work.entries, o.port.MaxPacket(), time.Now())
+		if count == 0 || o.port.SendPacket(work.peer, batch) != nil {
 			return 0
 		}
 		if o.awaitAck(acked, work.peer, datagramTimeout<<attempt) {
-			o.acks.noteDelay(time.Since(start) - o.direct.RoundTrip(work.peer))
+			o.acks.noteDelay(time.Since(start) - o.port.RoundTrip(work.peer))
 			return count
 		}
 		// All attempts share one token, so a late acknowledgment could be taken for that of a retry. A retry must
@@ -50,7 +50,7 @@ func (o *outgoing) sendDatagram(f *feed, work backlog) int {
 }
 
 // awaitAck recomputes ackTime, which may grow during the wait.
-func (o *outgoing) awaitAck(acked <-chan struct{}, peer wiring.DirectPeer, timeout time.Duration) bool {
+func (o *outgoing) awaitAck(acked <-chan struct{}, peer wiring.GossipPeer, timeout time.Duration) bool {
 	start := time.Now()
 	timer := time.NewTimer(timeout)
 	defer timer.Stop()
@@ -72,8 +72,8 @@ func (o *outgoing) awaitAck(acked <-chan struct{}, peer wiring.DirectPeer, timeo
 
 // ackTime returns how long a healthy member may take to acknowledge. It grows when all members are slow, so that
 // retries do not add to an overload.
-func (o *outgoing) ackTime(peer wiring.DirectPeer) time.Duration {
-	return 2*o.direct.RoundTrip(peer) + 3*o.acks.meanDelay()
+func (o *outgoing) ackTime(peer wiring.GossipPeer) time.Duration {
+	return 2*o.port.RoundTrip(peer) + 3*o.acks.meanDelay()
 }
 
 // pendingAcks matches acknowledgments to the datagrams in flight. The tokens are unpredictable, so that a third node

@@ -15,7 +15,7 @@ import (
 func TestLostDatagramsAreRetriedAndThenAvoidedForAMinute(t *testing.T) {
 	for _, roundTrip := range []time.Duration{0, 30 * ms} {
 		synctest.Test(t, func(t *testing.T) {
-			n, nodes := startDirect(t, 2)
+			n, nodes := startNodes(t, 2)
 			sender, receiver := nodes[0], nodes[1]
 			receiver.setLink(link{losesDatagrams: true, knownRoundTrip: roundTrip})
 			sender.send(1, 0)
@@ -43,7 +43,7 @@ func TestLostDatagramsAreRetriedAndThenAvoidedForAMinute(t *testing.T) {
 func TestDatagramTimeoutAdaptsToSlowAcknowledgments(t *testing.T) {
 	property.Check(t, 30, func(t *rapid.T) {
 		rapid.SyncTest(t, func(t *rapid.T) {
-			n, nodes := startDirect(t, 2)
+			n, nodes := startNodes(t, 2)
 			sender, receiver := nodes[0], nodes[1]
 			roundTrip := rapid.SampledFrom([]time.Duration{0, 20 * ms, 400 * ms}).Draw(t, "roundTrip")
 			var mean time.Duration
@@ -86,7 +86,7 @@ func TestDatagramBudgetIsATokenBucket(t *testing.T) {
 
 func TestNodesShareTheDatagramBudget(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		n, nodes := startDirect(t, 2)
+		n, nodes := startNodes(t, 2)
 		nodes[0].send(datagramBurst-1, 0)
 		nodes[1].send(2, 0)
 		wantTransports(t, n.takeSent(nodes[0]), byDatagram, byCall)

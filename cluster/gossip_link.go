@@ -1,0 +1,155 @@
+package cluster
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster/internal/control"
+	"github.com/parley-mesh/parley/cluster/internal/link"
+	"github.com/parley-mesh/parley/cluster/internal/mlnet"
+	"github.com/parley-mesh/parley/cluster/internal/roster"
+	"github.com/parley-mesh/parley/cluster/internal/wire"
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/auth/access"
+	"github.com/parley-mesh/parley/internal/wiring"
+)
+
+// This file connects the gossip consumers of two nodes; see package link.
+
+// writeTimeout limits a Write whose context has no earlier deadline.
+const writeTimeout = 30 * time.Second
+
+// statusNoConsumer answers a call to a node without a consumer. No consumer returns this status itself.
+const statusNoConsumer = codec.StatusWrongNode
+
+func (p *gossipPort) Call(ctx context.Context, node string, request []byte) ([]byte, error) {
+	r, err := p.recipient(ctx, node)
+	if err != nil {
+		return nil, p.finish(node, &wiring.GossipCallError{Outcome: wiring.NotDelivered, Err: err})
+	}
+	reply, failure := p.links.Call(ctx, r.Key, func(ctx context.Context) (*control.Conn, error) { return p.dialLink(ctx, r) }, request)
+	if failure != nil && codec.Status(failure.Status) == statusNoConsumer {
+		failure.Err = wiring.ErrNoConsumer
+	}
+	return reply, p.finish(node, failure)
+}
+
+func (p *gossipPort) Write(ctx context.Context, node string, payload []byte) error {
+	r, err := p.recipient(ctx, node)
+	if err != nil {
+		return p.finish(node, &wiring.GossipCallError{Outcome: wiring.NotDelivered, Err: err})
+	}
+	ctx, cancel := context.WithTimeoutCause(ctx, writeTimeout, fmt.Errorf("not written within %v", writeTimeout))
+	defer cancel()
+	if err := p.node.sendStream(ctx, r, wire.UserMsg(wire.MsgDirect, payload)); err != nil {
+		return p.finish(node, &wiring.GossipCallError{Outcome: wiring.Unknown, Err: cmp.Or(contextErr(ctx), err)})
+	}
+	return p.finish(node, nil)
+}
+
+// recipient waits while this node may have missed a revocation, and then looks up node.
+func (p *gossipPort) recipient(ctx context.Context, node string) (*roster.Record, error) {
+	n := p.node
+	if n.stopping() {
+		return nil, n.closedError("send")
+	}
+	if err := n.gate.Await(ctx); err != nil {
+		return nil, err
+	}
+	return n.liveMember(node)
+}
+
+// finish counts the result of a send to node.
+func (p *gossipPort) finish(node string, failure *wiring.GossipCallError) error {
+	n := p.node
+	if failure == nil {
+		n.count(&n.stats.ReliableSent)
+		return nil
+	}
+	failure.Node = node
+	if failure.Status == 0 && n.stopping() {
+		failure.Err = n.closedError("send")
+	}
+	return n.counted(&n.stats.ReliableFailed, failure)
+}
+
+func (p *gossipPort) dialLink(ctx context.Context, r *roster.Record) (*control.Conn, error) {
+	n := p.node
+	stream, err := n.dialer.openStreamTo(ctx, r)
+	if err != nil {
+		return nil, err
+	}
+	conn := control.New(stream, stream.End, link.HeartbeatInterval, stream.RoundTrip)
+	defer context.AfterFunc(ctx, conn.Close)()
+	hello := wire.LinkHello{From: wire.Instance{Name: n.name, ID: n.instance}, To: wire.Instance{Name: r.Name, ID: r.Instance}}
+	if _, err := n.dialer.greet(ctx, conn, n.dialer.Addr(r), wire.FrameLink, hello.Append(nil), wire.FrameWelcome); err != nil {
+		conn.Close()
+		return nil, err
+	}
+	p.guard(conn, stream, r.Name)
+	return conn, nil
+}
+
+// guard closes a link as soon as its peer's certificate is no longer valid.
+func (p *gossipPort) guard(conn *control.Conn, stream *mlnet.ControlStream, peer string) {
+	p.node.verifier.guardControl(conn, stream, func() error {
+		_, err := p.node.dialer.checkPeer(stream, peer)
+		return err
+	})
+}
+
+// serveLink serves a control connection that started with FrameLink. release frees its gossip stream slot.
+func (p *gossipPort) serveLink(conn *control.Conn, stream *mlnet.ControlStream, body []byte, release func()) error {
+	n := p.node
+	hello, err := wire.ParseLinkHello(body)
+	if err != nil {
+		return err
+	}
+	if hello.To.ID != n.instance {
+		refusal := wire.Refusal{Cause: wire.RefusedTemporarily, Text: "another instance, " + n.name + ", is now at this address"}
+		return conn.Write(wire.FrameRefusal, refusal.Append(nil))
+	}
+	from := hello.From.Name
+	peer, err := n.dialer.checkPeer(stream, from)
+	if err != nil {
+		return err
+	}
+	ctx := stream.Context
+	if peer != nil {
+		ctx = access.WithCaller(ctx, access.Caller{Receiver: n.identity, Peer: peer.String(), IsSelf: hello.From.ID == n.instance && from == n.name})
+	}
+	release()
+	p.guard(conn, stream, from)
+	return p.server.Serve(ctx, conn, from, func(ctx context.Context, request []byte) (codec.Status, []byte) {
+		// Wait while this node may have missed a revocation, which would close the link.
+		if err := cmp.Or(n.gate.Await(ctx), n.verifier.checkGuard(conn)); err != nil {
+			return codec.StatusBusy, []byte(err.Error())
+		}
+		return p.answer(ctx, from, request)
+	})
+}
+
+func (p *gossipPort) answer(ctx context.Context, from string, request []byte) (codec.Status, []byte) {
+	c := p.consumer.Load()
+	if c == nil {
+		p.node.count(&p.node.stats.InboundIgnored)
+		return statusNoConsumer, nil
+	}
+	reply, err := c.Answer(ctx, from, request)
+	refusal, isRefusal := errors.AsType[interface {
+		error
+		ReplyStatus() codec.Status
+	}](err)
+	switch {
+	case err == nil:
+		return codec.StatusOK, reply
+	case isRefusal:
+		return refusal.ReplyStatus(), []byte(err.Error())
+	case ctx.Err() != nil:
+		return codec.StatusTimeout, []byte(err.Error())
+	}
+	return codec.StatusHandlerError, []byte(err.Error())
+}
