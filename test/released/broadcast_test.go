@@ -4,6 +4,7 @@ package released
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 
@@ -11,26 +12,44 @@ import (
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
-// A burst of best-effort broadcasts from either version reaches the members and leaves of both.
+// Best-effort broadcasts from the members, leaves and commands of either version reach the members and leaves of both.
 func TestBestEffortWithReleasedNodes(t *testing.T) {
 	needHistory(t)
 	t.Parallel()
-	const flood = 500 // far beyond the gossip budget
-	m, current, released := newMachine(t, "shop"), harness.Build(t), latest.build(t)
-	m.Start(current, "ca", "init").End(0)
-	m.Start(current, "ca", "issue", "today", "old", "edge").End(0)
-	today := startMember(t, m, current, "today")
-	old := startMember(t, m, released, "old", "--join", today.addr)
-	edge := startMember(t, m, released, "edge", "--leaf=on", "--join", today.addr)
-	for sender, other := range map[*agent]*agent{today: old, old: today} {
-		sender.awaitMembers(`"` + other.name + `"`)
-		sender.awaitMembers(`"edge"`)
-		c := newClient(t, m, sender.name)
-		for i := range flood {
-			_, err := c.Broadcast(t.Context(), "news", fmt.Appendf(nil, "%s-%d.", sender.name, i), client.BestEffort())
-			check(t, err)
-		}
-		awaitBroadcasts(t, sender.name, flood, other, edge)
+	current, released := harness.Build(t), latest.build(t)
+	for name, first := range map[string]string{"members of both versions": current, "only released members": released} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			m := newMachine(t, "shop")
+			m.Start(current, "ca", "init").End(0)
+			m.Start(current, "ca", "issue", "first", "old", "oldleaf", "newleaf", "ops").End(0)
+			seed := startMember(t, m, first, "first")
+			agents := []*agent{
+				seed,
+				startMember(t, m, released, "old", "--join", seed.addr),
+				startMember(t, m, released, "oldleaf", "--leaf=on", "--join", seed.addr),
+				startMember(t, m, current, "newleaf", "--leaf=on", "--join", seed.addr),
+			}
+			for i, sender := range agents {
+				count := 500
+				if sender.name == "oldleaf" {
+					count = 3 // it gossips
+				}
+				for _, a := range agents {
+					sender.awaitMembers(`"` + a.name + `"`)
+				}
+				c := newClient(t, m, sender.name)
+				for i := range count {
+					_, err := c.Broadcast(t.Context(), "news", fmt.Appendf(nil, "from-%s-%d.", sender.name, i), client.BestEffort())
+					check(t, err)
+				}
+				awaitBroadcasts(t, "from-"+sender.name, count, slices.Delete(slices.Clone(agents), i, i+1)...)
+			}
+			for version, program := range map[string]string{"current": current, "released": released} {
+				m.Start(program, "broadcast", "--join", seed.addr, "--identity", "ops", "--topic", "news", version+"-0.").End(0)
+				awaitBroadcasts(t, version, 1, agents...)
+			}
+		})
 	}
 }
 
