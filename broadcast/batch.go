@@ -76,10 +76,7 @@ func encodeBatch(h batchHeader, base []byte, entries []logEntry, limit int, now 
 	b = binary.AppendUvarint(b, h.first)
 	b = binary.AppendUvarint(b, h.first-min(h.settled, h.first))
 	for _, e := range entries {
-		shared := 0
-		for shared < min(len(base), len(e.seal)) && base[shared] == e.seal[shared] {
-			shared++
-		}
+		shared := sharedPrefix(base, e.seal)
 		age := min(max(0, now.Sub(e.born)), retention)
 		longer := binary.AppendUvarint(b, uint64(age/ageUnit))
 		longer = binary.AppendUvarint(longer, uint64(shared))
@@ -91,6 +88,18 @@ func encodeBatch(h batchHeader, base []byte, entries []logEntry, limit int, now 
 		count++
 	}
 	return b, count
+}
+
+func sharedPrefix(a, b []byte) (length int) {
+	const step = 32
+	limit := min(len(a), len(b))
+	for length+step <= limit && [step]byte(a[length:]) == [step]byte(b[length:]) {
+		length += step
+	}
+	for length < limit && a[length] == b[length] {
+		length++
+	}
+	return length
 }
 
 func appendSized(b, field []byte) []byte {

@@ -13,8 +13,10 @@ import (
 	"github.com/parley-mesh/parley/identity"
 )
 
-// maxSeals is the number of carriers whose last seal a node remembers, at least.
-const maxSeals = 2048
+const (
+	maxSeals  = 2048 // the number of carriers whose last seal a node remembers, at least
+	usualSize = 160  // bytes that a small message takes in a batch
+)
 
 // An arrival is a best-effort message on its way into the ledger.
 type arrival struct {
@@ -138,6 +140,7 @@ func (in *intake) takeBatch(batch []byte) (batchHeader, error) {
 	if err := r.useBase(base); err != nil {
 		return batchHeader{}, err // the carrier resends the batch with the full certificate
 	}
+	in.fresh = make([]logEntry, 0, len(batch)/usualSize)
 	for r.more() {
 		payload, age, err := r.next()
 		if err != nil {

@@ -1,6 +1,9 @@
 package broadcast
 
-import "time"
+import (
+	"slices"
+	"time"
+)
 
 // A log drops its oldest messages beyond either of these limits.
 const (
@@ -35,6 +38,9 @@ func (l *messageLog) end() uint64 { return l.first + uint64(len(l.entries)) }
 
 func (l *messageLog) add(e logEntry, now time.Time) {
 	e.queued, e.offset = now, l.bytes
+	if len(l.entries) == cap(l.entries) {
+		l.entries = slices.Grow(l.entries, len(l.entries)) // append adds only a quarter, and would copy a full log often
+	}
 	l.entries = append(l.entries, e)
 	l.bytes += uint64(len(e.payload) + entryOverhead)
 }

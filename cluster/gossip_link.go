@@ -123,9 +123,9 @@ func (p *gossipPort) serveLink(conn *control.Conn, stream *mlnet.ControlStream, 
 	}
 	release()
 	p.guard(conn, stream, from)
+	permit := n.gate.Permit(func() error { return n.verifier.checkGuard(conn) })
 	return p.server.Serve(ctx, conn, from, func(ctx context.Context, request []byte) (codec.Status, []byte) {
-		// Wait while this node may have missed a revocation, which would close the link.
-		if err := cmp.Or(n.gate.Await(ctx), n.verifier.checkGuard(conn)); err != nil {
+		if err := permit.Await(ctx); err != nil { // waits while this node may have missed a revocation
 			return codec.StatusBusy, []byte(err.Error())
 		}
 		return p.answer(ctx, from, request)
