@@ -141,7 +141,7 @@ func (r *Reporter) answer(ctx context.Context, from string, body []byte) ([]byte
 // that is not enough, it omits the membership.
 func encodeWithin(limit int, report *Report) ([]byte, error) {
 	extra := friend.Of(report)
-	wire := wireReport{report, extra.backlog, extra.replication, extra.overloads, extra.outboxUsage, extra.activity}
+	wire := wireReport{report, extra.backlog, extra.replication, extra.overloads, extra.outboxUsage, extra.activity, extra.missed}
 	jobs := &wire.Backlog
 	for {
 		b, err := json.Marshal(wire)

@@ -105,6 +105,7 @@ groups:
         expr: |
           sum by (job, instance) (increase(parley_pushes_lost_total[10m])) > 0
           or sum by (job, instance) (increase(parley_topic_copies_total{outcome="dropped"}[10m])) > 0
+          or sum by (job, instance) (increase(parley_broadcast_unhandled_total{reason="dropped"}[10m])) > 0
           or sum by (job, instance) (increase(parley_outbox_lost_total[10m])) > 0
           or sum by (job, instance) (increase(parley_outbox_dead_letters_total[10m])) > 0
         labels: {severity: warning}

@@ -135,6 +135,20 @@ tests:
 
   - interval: 1m
     input_series:
+      - {series: 'parley_broadcast_unhandled_total{job="parley",instance="bad",reason="dropped"}', values: 0x15 1x15}
+      - {series: 'parley_broadcast_unhandled_total{job="parley",instance="good",reason="dropped"}', values: 5x30}
+      - {series: 'parley_broadcast_unhandled_total{job="parley",instance="good",reason="skipped"}', values: 0+10x30}
+    alert_rule_test:
+      - alertname: ParleyMessagesLost
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: parley, instance: bad}
+            exp_annotations:
+              summary: bad lost messages or created dead letters
+              runbook_url: https://github.com/parley-mesh/parley/blob/main/docs/operations/troubleshooting.md#messages-are-lost
+
+  - interval: 1m
+    input_series:
       - {series: 'parley_outbox_lost_total{job="parley",instance="bad"}', values: 0x15 1x15}
       - {series: 'parley_outbox_lost_total{job="parley",instance="good"}', values: 5x30}
     alert_rule_test:

@@ -7,6 +7,8 @@ import (
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/limit/overload"
+	"github.com/parley-mesh/parley/internal/text/display"
+	"github.com/parley-mesh/parley/status"
 )
 
 // minShedCalls is the number of calls that overload must have dropped to cause a finding. A single one may just have
@@ -65,6 +67,23 @@ func overloads(e *evidence) (found []Finding) {
 			f.Do = "Spread the calls over a group, send fewer or smaller calls, or " + widenBottleneck + " To see the handlers' load:"
 		}
 		found = append(found, f)
+	}
+	return found
+}
+
+func missedBroadcasts(e *evidence) (found []Finding) {
+	for n := range e.reporters {
+		missed := friend.Of(n.Report).MissedBroadcasts()
+		if missed == 0 {
+			continue
+		}
+		found = append(found, Finding{
+			Result: Warn, Nodes: []string{n.Name}, Title: name(n.Name) + " has missed " + display.Count(int(min(missed, 1<<30)), "broadcast"),
+			Why: "In the last " + span(status.Recent) + ", the node was unreachable or too slow, or one of its listeners was too slow or crashed. Its log has the cause.",
+			Do: "Reload any state on " + name(n.Name) + " that depends on broadcasts, unless its programs do so when they are told that they lagged. " +
+				"If a handler is too slow, broadcast less or speed it up. To see the handlers' load:",
+			Command: command("parley info %s", n.Name),
+		})
 	}
 	return found
 }

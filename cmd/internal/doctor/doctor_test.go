@@ -334,6 +334,7 @@ var faults = []struct {
 		s.reportHandler(3, status.Handler{Topics: []string{"log"}, Trouble: "full"})
 	}, `WARN handler_full The handler for log on node3 is not keeping up`},
 	{"overloaded node", 0, func(s *site) { s.overload("node3") }, `WARN overload node3 is overloaded . 4 calls on orders .* parley info node3`},
+	{"missed broadcasts", 0, (*site).missBroadcasts, `WARN broadcasts_missed node3 has missed \d+ broadcasts? .* Reload any state on node3`},
 	{"overloaded group", 0, func(s *site) { s.overload("@api") }, `WARN overload @api is overloaded . 4 calls on orders .* parley groups @api`},
 	{"starting worker", 0, func(s *site) {
 		s.up(3)
