@@ -90,9 +90,10 @@ func HandlerTimeout(d time.Duration) ListenOption {
 	}}
 }
 
-// OnLagged sets a function that is called when messages were missed, before the next message is handled. If the handler
-// was too slow, missed is the number of lost messages. After a reconnect, missed is 0, and any number of pushes,
-// broadcasts or published messages may have been lost. Reload any state that you derive from those messages.
+// OnLagged sets a function that is called when messages were missed, before the next message is handled. missed is the
+// number of messages that were lost because the handler was too slow, or of broadcasts on any topic that the node has
+// missed. After a reconnect, missed is 0, and any number of pushes, broadcasts or published messages may have been
+// lost. Reload any state that you derive from those messages.
 //
 // f occupies a slot while it runs. Without this option, missed messages are logged.
 func OnLagged(f func(missed int)) ListenOption {

@@ -2,6 +2,7 @@ package wiring
 
 import (
 	"context"
+	"errors"
 	"sync/atomic"
 
 	"github.com/parley-mesh/parley/internal/await"
@@ -10,6 +11,10 @@ import (
 // HandoffDone reports the result of a message that a handler has queued for later processing. It must be called exactly
 // once, and not under a lock.
 type HandoffDone func(err error)
+
+// ErrMissed is the result of a best-effort broadcast that a handler has dropped from its own queue. The node counts the
+// broadcast as missed, and the handler reports the gap to its consumers.
+var ErrMissed = errors.New("its listener missed it")
 
 // HandoffCount counts the messages that a handler has queued but not finished. Its methods are safe for concurrent
 // use.

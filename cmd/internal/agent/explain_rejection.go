@@ -42,7 +42,7 @@ func (c failedCall) explainRejection() *api.Fault {
 	case errors.Is(err, unicast.ErrBusy) && peerHadNoFreeListener(err):
 		return c.because(api.CodeTimeout, "it is "+causeOf(err).Error(), api.Advise("increase %s, or the listener's %s", api.OptionTimeout, api.OptionSlots))
 	case errors.Is(err, cluster.ErrGossipBusy):
-		return c.because(api.CodeBusy, "the cluster's gossip bandwidth limit has been reached", api.Advise("try again in a moment, or use %s, which has no rate limit", api.OptionReliable))
+		return c.because(api.CodeBusy, "broadcasts are being sent faster than the rate limit or the network allows", api.Advise("send more slowly, or use %s, which has no rate limit", api.OptionReliable))
 	case errors.Is(err, unicast.ErrBusy):
 		return c.because(api.CodeBusy, reason(err), api.Advise("try again later"))
 	}

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley"
+	"github.com/parley-mesh/parley/broadcast"
 	"github.com/parley-mesh/parley/cmd/internal/agent/hub"
 	"github.com/parley-mesh/parley/cmd/internal/agent/mapset"
 	"github.com/parley-mesh/parley/cmd/internal/agent/server"
@@ -123,7 +124,7 @@ func (a *Agent) openNode() (err error) {
 	inbox := outbox.InboxConfig{OutboxAt: a.cfg.OutboxAt}
 	friend.Of(&inbox).Isolator = a.hub
 	a.Node, err = startNode(parley.Config{
-		Cluster: a.cfg.Cluster, Mail: a.cfg.Mail, Outbox: a.cfg.Outbox, Inbox: inbox,
+		Cluster: a.cfg.Cluster, Mail: a.cfg.Mail, Outbox: a.cfg.Outbox, Inbox: inbox, Broadcast: broadcast.Config{OnLagged: a.hub.NoteMissed},
 		Handler: a.mux, BroadcastHandler: a.hub, InboxHandler: outbox.HandlerFunc(a.hub.HandleOutbox),
 	})
 	if err != nil {

@@ -73,7 +73,7 @@ const (
 	ListenerAttached = "attached" // first; has ListenerID and Agent
 	ListenerMessage  = "message"  // to be answered with Seq
 	ListenerCancel   = "cancel"   // the sender no longer waits for the answer to Seq
-	ListenerLagged   = "lagged"   // messages were missed because the listener was slow
+	ListenerLagged   = "lagged"   // messages were missed because the listener was slow, or by its node
 	ListenerMark     = "mark"     // to be answered with Seq once all earlier streamed messages are handled
 	ListenerEnd      = "end"      // the limit was reached; nothing follows
 

@@ -39,7 +39,7 @@ func (h *Hub) Take(ctx context.Context, um unicast.Message, done wiring.HandoffD
 	h.mu.Lock()
 	defer h.unlock(nil)
 	if err := h.awaitCapacityLocked(ctx, m); err != nil {
-		h.settleLocked(m, result{err: err})
+		h.turnAwayLocked(m, err)
 		return
 	}
 	h.acceptLocked(m)
@@ -51,25 +51,51 @@ func (h *Hub) HandleBroadcast(ctx context.Context, m broadcast.Message) error {
 	return <-done
 }
 
-// TakeBroadcast delivers a broadcast, preserving the order of all broadcasts. If the listeners' queues are full, it
-// rejects the broadcast, because waiting would block broadcasts for other listeners.
+// TakeBroadcast delivers a broadcast, preserving the order of its sender's broadcasts of that kind. If the listeners'
+// queues are full, it rejects the broadcast, because waiting would block broadcasts for other listeners.
 func (h *Hub) TakeBroadcast(ctx context.Context, b broadcast.Message, done wiring.HandoffDone) {
 	m := newMessage(ctx, api.Message{
 		Time: time.Now(), Kind: api.KindBroadcast, ID: b.ID.String(), From: b.From, Proven: b.Proven, Topic: b.Topic, Body: b.Body, Headers: b.Headers,
 	})
-	m.lane = laneKey{kind: m.Kind}
+	m.lane = laneKey{kind: m.Kind, from: m.From, reliable: b.Reliable}
 	h.mu.Lock()
 	defer h.unlock(nil)
 	unwatch := context.AfterFunc(ctx, func() { h.giveUp(m) })
 	m.done = func(r result) {
 		unwatch()
+		if m.acknowledged && (r.err == errLagging || r.err == errListenerGone) {
+			r.err = fmt.Errorf("%w: %w", wiring.ErrMissed, r.err)
+		}
 		done(r.err)
 	}
 	if len(h.fullQueuesLocked(m)) > 0 {
-		h.settleLocked(m, result{err: errLagging})
+		h.turnAwayLocked(m, errLagging)
 	} else {
 		h.acceptLocked(m)
 	}
+}
+
+// NoteMissed tells the listeners that the node has missed broadcasts. It tells all of them, because the topics are
+// unknown.
+func (h *Hub) NoteMissed(count int) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	for l := range h.index.all() {
+		l.lost += count
+		l.signal()
+	}
+}
+
+// turnAwayLocked fails m, which does not fit into the queues of its listeners. If its sender will not learn of that,
+// the listeners are told. The notice waits for a listener's next answer, so that a flood does not cause one per message.
+func (h *Hub) turnAwayLocked(m *message, err error) {
+	if m.acknowledged {
+		h.showLocked(m)
+		for _, l := range h.fullQueuesLocked(m) {
+			l.lost++
+		}
+	}
+	h.settleLocked(m, result{err: err})
 }
 
 // HandleOutbox delivers a message from an outbox. Listeners work outside the transaction, so they may see a message

@@ -13,11 +13,12 @@ const entryBytes = 80
 const maxOrders = 4096
 
 // A laneKey identifies a lane: a sequence of messages that a listener gets in order, one at a time. There are lanes
-// for each sender's pushes, each sender's Accepted sends, and all broadcasts. A key without a kind identifies the
-// unordered messages, which may run concurrently.
+// for each sender's pushes, each sender's Accepted sends, and each kind of its broadcasts. A key without a kind
+// identifies the unordered messages, which may run concurrently.
 type laneKey struct {
 	kind, from string
 	plain      bool // the senders are not Parley nodes
+	reliable   bool // for broadcasts
 }
 
 func (k laneKey) isOrdered() bool { return k.kind != "" }

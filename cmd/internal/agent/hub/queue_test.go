@@ -120,7 +120,7 @@ func TestBroadcastsWaitOnlyForTheirListener(t *testing.T) {
 		slow, quick := w.withSlots(8, "slow"), w.withSlots(1, "quick")
 		var results []error
 		for i, topic := range []string{"slow", "slow", "quick"} {
-			m := broadcast.Message{From: fmt.Sprint("n", i), Topic: topic, Body: []byte(fmt.Sprint(i))}
+			m := broadcast.Message{From: "n2", Topic: topic, Body: []byte(fmt.Sprint(i))}
 			w.TakeBroadcast(t.Context(), m, func(err error) { results = append(results, err) })
 		}
 		expect(t, "the slow listener", text(take(w.Hub, slow)), "0")
@@ -128,7 +128,7 @@ func TestBroadcastsWaitOnlyForTheirListener(t *testing.T) {
 
 		results = nil
 		for range 2 * queueBytes / api.MaxMessage {
-			w.TakeBroadcast(t.Context(), broadcast.Message{Topic: "slow", Body: make([]byte, api.MaxMessage)}, func(err error) { results = append(results, err) })
+			w.TakeBroadcast(t.Context(), broadcast.Message{From: "n2", Topic: "slow", Body: make([]byte, api.MaxMessage)}, func(err error) { results = append(results, err) })
 		}
 		if len(results) != 9 || !errors.Is(results[0], unicast.ErrBusy) {
 			t.Errorf("beyond the queue limit: got %v, want 9 results that start with ErrBusy", results)
