@@ -61,7 +61,7 @@ func (c *Client) startListener(ctx context.Context, l *Listener, pattern string,
 	}
 	l.client, l.log = c, c.log.With("pattern", pattern)
 	l.idPrefix = rand.Text()[:8] + "-"
-	l.jobs = newStoredJobs()
+	l.jobs, l.busyLanes = newStoredJobs(), make(map[uint64]*task)
 	l.draining, l.drain = context.WithCancel(context.Background())
 	l.aborting, l.requestAbort = context.WithCancel(context.Background())
 	l.attached, l.detached, l.done = make(chan struct{}), make(chan struct{}), make(chan struct{})

@@ -169,7 +169,7 @@ func (c *connection) dispatch(f *frame.FromAgent) {
 
 func (c *connection) newTask(f *frame.FromAgent) *task {
 	in := &f.Message
-	t := &task{conn: c, seq: f.Seq, expires: in.Expires, wantsReply: in.Kind == api.KindRequest || in.WantsResult}
+	t := &task{conn: c, seq: f.Seq, lane: in.Lane, expires: in.Expires, wantsReply: in.Kind == api.KindRequest || in.WantsResult}
 	t.message = Message{
 		ID: in.ID, Kind: in.Kind, From: in.From, Proven: in.Proven, Topic: in.Topic, Group: in.Group,
 		Headers: in.Headers.Map(), Body: in.Body, JobID: in.JobID, Attempt: in.Attempt,
@@ -180,10 +180,11 @@ func (c *connection) newTask(f *frame.FromAgent) *task {
 	if c.isSubscription {
 		return t
 	}
-	now, timeout := time.Now(), c.handlerTimeout()
-	t.timeoutAt, t.deadline = now.Add(timeout), now.Add(timeout)
-	if f.TimeoutMillis > 0 && f.TimeoutMillis <= uint64(timeout.Milliseconds()) {
-		t.deadline = now.Add(time.Duration(f.TimeoutMillis) * time.Millisecond)
+	if f.TimeoutMillis > 0 && f.TimeoutMillis <= uint64(c.handlerTimeout().Milliseconds()) {
+		t.deadline = time.Now().Add(time.Duration(f.TimeoutMillis) * time.Millisecond)
+	}
+	if t.lane == 0 {
+		t.startTimeout(c.handlerTimeout())
 	}
 	return t
 }
@@ -215,6 +216,8 @@ func (c *connection) cancel(seq uint64, reason string) {
 	switch {
 	case running >= 0:
 		c.running[running].stop(errors.New(reason))
+		c.leaveLaneLocked(c.running[running])
+		c.startWorkerLocked()
 	case queued >= 0 && c.isAboutToStartLocked(queued):
 		c.queue[queued].earlyStop = errors.New(reason)
 	case queued >= 0:

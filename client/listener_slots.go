@@ -16,7 +16,8 @@ import (
 
 // This file runs the handlers of a Listener. The connection adds tasks to a queue, and up to Slots worker goroutines
 // take them in order. The connection therefore never waits for a handler, and always sees cancellations and redelivered
-// jobs. The agent bounds the queue, by the number of slots or, for a streaming subscription, by a flow-control window.
+// jobs. The agent bounds the queue, by the number of slots and by flow-control windows. Tasks with the same lane run one
+// at a time, and other tasks pass those that wait for their lane.
 //
 // A worker that takes a task starts the next worker if more tasks are waiting, and exits when the queue is empty. Slow
 // handlers thus get a goroutine each, while a batch of fast ones shares a few.
@@ -27,6 +28,8 @@ type slots struct {
 	queue   []*task
 	running []*task // message tasks only, unordered
 	workers int     // includes stuck workers
+
+	busyLanes map[uint64]*task // by lane, the running task that the others wait for
 
 	isWorkerStarting bool // a new worker has not checked the queue yet
 	isReportingGap   bool // no task may start until onLagged has returned
@@ -55,6 +58,7 @@ type task struct {
 	missed int // for a gapTask
 
 	message    Message
+	lane       uint64 // 0 if the message waits for no other
 	wantsReply bool
 	expires    time.Time // latest time at which the handler may start; zero if there is no TTL
 	deadline   time.Time // deadline of the handler's context; zero if there is none
@@ -87,6 +91,15 @@ func (t *task) stop(cause error) {
 	}
 }
 
+// startTimeout starts the HandlerTimeout, at the same point as the agent: when the message arrives or, if it has a lane,
+// when its turn comes.
+func (t *task) startTimeout(timeout time.Duration) {
+	t.timeoutAt = time.Now().Add(timeout)
+	if t.deadline.IsZero() || t.timeoutAt.Before(t.deadline) {
+		t.deadline = t.timeoutAt
+	}
+}
+
 func (t *task) answer(a api.Answer) {
 	if t.conn != nil && t.seq != 0 {
 		t.conn.answer(t.seq, a)
@@ -99,13 +112,32 @@ func (l *Listener) enqueueLocked(t *task) {
 		return
 	}
 	l.queue = append(l.queue, t)
-	l.startWorkerLocked()
+	if l.busyLanes[t.lane] == nil {
+		l.startWorkerLocked()
+	}
+}
+
+// nextLocked returns the index in the queue of the task that may start next, or -1.
+func (l *Listener) nextLocked() int {
+	if l.isReportingGap {
+		return -1
+	}
+	return slices.IndexFunc(l.queue, func(t *task) bool { return l.busyLanes[t.lane] == nil })
+}
+
+// leaveLaneLocked lets the next task of t's lane start, because t's handler has returned or was told to stop.
+func (l *Listener) leaveLaneLocked(t *task) {
+	if l.busyLanes[t.lane] == t {
+		delete(l.busyLanes, t.lane)
+	}
 }
 
 func (l *Listener) dropLocked(t *task) {
 	switch t.kind {
 	case messageTask:
-		l.dropped++
+		if t.lane == 0 || t.conn == nil { // the agent counts the others, once it has them back
+			l.dropped++
+		}
 		t.answer(api.Answer{Verdict: api.Declined, Err: "the listener was stopped"})
 	case gapTask:
 		l.dropped += t.missed
@@ -121,11 +153,11 @@ func (l *Listener) dequeueLocked(remove func(*task) bool) {
 
 func (l *Listener) isAboutToStartLocked(index int) bool {
 	isGap := func(t *task) bool { return t.kind == gapTask }
-	return len(l.running)+index < l.opts.Slots && !l.isReportingGap && !slices.ContainsFunc(l.queue[:index], isGap)
+	return l.queue[index].lane == 0 && len(l.running)+index < l.opts.Slots && !l.isReportingGap && !slices.ContainsFunc(l.queue[:index], isGap)
 }
 
 func (l *Listener) startWorkerLocked() {
-	if len(l.queue) > 0 && l.workers < l.opts.Slots && !l.isWorkerStarting && !l.isReportingGap {
+	if l.workers < l.opts.Slots && !l.isWorkerStarting && l.nextLocked() >= 0 {
 		l.workers++
 		l.isWorkerStarting = true
 		go l.work() // Listener.run waits for the workers
@@ -161,10 +193,12 @@ func (l *Listener) take(isNewWorker bool) *task {
 	if isNewWorker {
 		l.isWorkerStarting = false
 	}
-	if len(l.queue) == 0 || l.isReportingGap {
+	next := l.nextLocked()
+	if next < 0 {
 		return nil
 	}
-	t := l.queue[0]
+	t := l.queue[next]
+	copy(l.queue[1:], l.queue[:next])
 	l.queue[0], l.queue = nil, l.queue[1:]
 	if !t.expires.IsZero() && time.Now().After(t.expires) {
 		t.kind = expiredTask
@@ -175,6 +209,10 @@ func (l *Listener) take(isNewWorker bool) *task {
 	case gapTask:
 		l.isReportingGap = true
 	case messageTask:
+		if t.lane != 0 {
+			l.busyLanes[t.lane] = t
+			t.startTimeout(l.handlerTimeout())
+		}
 		t.ctx, t.cancel = newHandlerContext(t.deadline)
 		if t.earlyStop != nil {
 			t.stop(t.earlyStop)
@@ -256,6 +294,7 @@ func (l *Listener) finish(t *task, a api.Answer) (isOverdue bool) {
 	if t.isStuck {
 		l.stuck--
 	}
+	l.leaveLaneLocked(t)
 	l.jobs.finish(t, a)
 	// Do not report an error caused by the abort, which the agent would count as the handler's failure.
 	if a.Err == "" || !l.opts.Answer || !l.isInterrupted {

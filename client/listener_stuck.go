@@ -70,6 +70,8 @@ func (l *Listener) checkHandlers() {
 		case !t.isStuck:
 			t.isStuck = true
 			l.stuck++
+			l.leaveLaneLocked(t) // no cancellation arrives once its connection has closed
+			l.startWorkerLocked()
 		}
 	}
 	allStuck := l.stuck > stuckBefore && l.stuck == l.opts.Slots

@@ -42,6 +42,10 @@ type ListenOptions struct {
 	// It is never sent over the socket.
 	NoAnswers bool
 
+	// Lanes is set if the client handles messages with the same Message.Lane in order and one at a time. It comes from
+	// the session's hello.
+	Lanes bool
+
 	// Process identifies the client process, whose listeners all crash together. It is comparable, is nil if unknown,
 	// and is never sent over the socket.
 	Process any
@@ -103,6 +107,9 @@ type Message struct {
 	// Expires is when the message's time to live ends, on the agent's clock; zero if it has none. Only the frames for
 	// a local client carry it.
 	Expires time.Time `json:"-"`
+
+	// Lane is not 0 if the message must wait for the earlier ones with the same Lane. Only frames carry it.
+	Lane uint64 `json:"-"`
 
 	// These fields are set only for a stored message.
 	JobID       string `json:"job_id,omitempty"`       // the ID that the producer received; empty if unknown

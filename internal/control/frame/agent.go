@@ -132,6 +132,7 @@ func beginMessage(b []byte, ref Ref, seq uint64, m *api.Message, raw bool) []byt
 	if m.WantsResult {
 		b = append(b, `,"wants_result":true`...)
 	}
+	b = appendNumber(b, `,"lane":`, m.Lane)
 	if !m.Deadline.IsZero() { // rounded up, so that the handler does not give up before the sender
 		b = appendNumber(b, `,"timeout_ms":`, uint64(max(time.Until(m.Deadline).Milliseconds(), 0))+1)
 	}
@@ -195,6 +196,7 @@ func parseAgent(line []byte, f *FromAgent) (size int64, err error) {
 		Base64  *string `json:"body_base64"`
 		Message struct {
 			api.MessageJSON
+			Lane          uint64    `json:"lane"`
 			TimeoutMillis uint64    `json:"timeout_ms"`
 			Expires       time.Time `json:"expires"`
 		} `json:"message"`
@@ -214,7 +216,7 @@ func parseAgent(line []byte, f *FromAgent) (size int64, err error) {
 	f.Message = api.Message{
 		Time: h.Time, Kind: h.Kind, ID: h.ID, From: h.From, Topic: h.Topic,
 		Group: h.Group, Proven: h.Proven, Plain: h.Plain, Remote: h.Remote, Headers: h.Headers,
-		JobID: h.JobID, Attempt: h.Attempt, WantsResult: h.WantsResult, Expires: h.Expires,
+		JobID: h.JobID, Attempt: h.Attempt, WantsResult: h.WantsResult, Expires: h.Expires, Lane: h.Lane,
 	}
 	f.Message.Body, err = decodeBody(h.Body, h.Base64)
 	return whole.Size, err

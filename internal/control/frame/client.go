@@ -33,6 +33,7 @@ type FromClient struct {
 	Raw   bool // hello: the agent may send raw bodies
 	Pings bool // hello: the client writes something after each ping
 	Marks bool // hello: the client answers TypeMark frames
+	Lanes bool // hello: the client keeps the order of messages that have a lane
 
 	Results   bool   // hello: an answer without a body is an empty result
 	Outputs   bool   // hello: a request's fault may have a body, the output of the failed command

@@ -47,6 +47,7 @@ var layouts = map[string]layout{
 		{name: "raw", in: func(f *FromClient) any { return &f.Raw }},
 		{name: "pings", in: func(f *FromClient) any { return &f.Pings }},
 		{name: "marks", in: func(f *FromClient) any { return &f.Marks }},
+		{name: "lanes", in: func(f *FromClient) any { return &f.Lanes }},
 		{name: "results", in: func(f *FromClient) any { return &f.Results }},
 		{name: "outputs", in: func(f *FromClient) any { return &f.Outputs }},
 		{name: "goodbye", in: func(f *FromClient) any { return &f.Goodbye }},

@@ -79,10 +79,10 @@ func (s *scanner) scanMessage(f *FromAgent) (ok bool) {
 		return false
 	}
 	m.WantsResult = s.skip(`,"wants_result":true`)
-	if !s.optionalNumber(`,"timeout_ms":`, &f.TimeoutMillis) || s.skip(`,"expires":`) && !s.scanTime(&m.Expires) {
+	if !s.optionalNumber(`,"lane":`, &m.Lane) || !s.optionalNumber(`,"timeout_ms":`, &f.TimeoutMillis) {
 		return false
 	}
-	return s.skip("}")
+	return (!s.skip(`,"expires":`) || s.scanTime(&m.Expires)) && s.skip("}")
 }
 
 func (s *scanner) scanTime(into *time.Time) bool {

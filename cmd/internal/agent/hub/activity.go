@@ -146,7 +146,7 @@ func (h *Hub) Handlers() (all []Handler) {
 		isFull := l.blocked > 0 && l.waiting.len > 0
 		if isAtWork || isFull {
 			described := l.describe(l.listenerID, l.opts, l.load())
-			described.Waiting, described.Full = l.waiting.len, isFull
+			described.Waiting, described.Full = l.waiting.len+l.followers, isFull
 			described.FrozenSince = cmp.Or(described.FrozenSince, l.stuckSince())
 			all = append(all, described)
 		}

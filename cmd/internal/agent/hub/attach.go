@@ -36,6 +36,7 @@ func (h *Hub) attach(opts api.ListenOptions) (*listener, error) {
 func (h *Hub) detach(l *listener) {
 	h.mu.Lock()
 	defer h.unlock(nil)
+	h.returnFollowersLocked(l)
 	h.detachLocked(l)
 }
 
@@ -203,9 +204,11 @@ func (h *Hub) AnswerNow(listenerID string, seq uint64, a api.Answer, b *flush.Ba
 	if d.msg.pending == nil {
 		r.reply = bytes.Clone(r.reply)
 	}
-	if r.err != nil && r.attempted && d.wasCutShort() {
+	switch {
+	case r.err != nil && d.isFollower: // it was canceled before it started
+	case r.err != nil && r.attempted && d.wasCutShort():
 		l.counts.Failed++ // count the failure, but do not report the handler as failing, because it had too little time
-	} else {
+	default:
 		l.count(&d.msg.Message, a)
 	}
 	h.finishLocked(d, r)
@@ -224,6 +227,7 @@ func (h *Hub) beginDrainLocked(l *listener, last uint64) {
 // dismissLocked detaches a listener whose drain has timed out. Acknowledged messages that no other listener can take
 // are counted in l.lost and reported to the client.
 func (h *Hub) dismissLocked(l *listener) {
+	h.returnFollowersLocked(l)
 	h.detachLocked(l)
 	l.lost += l.waiting.count(func(m *message) bool { return m.acknowledged && !m.hasSuccessor() })
 }
@@ -266,6 +270,7 @@ func (h *Hub) SetFrozen(listenerID string, frozen bool) {
 	if l := h.findLocked(listenerID); l != nil {
 		l.setFrozen(frozen)
 		h.touchLocked(l)
+		h.touchWaitingLocked()
 	}
 }
 

@@ -22,6 +22,7 @@ type delivery struct {
 	msg     *message
 	decides bool  // the listener's confirmation of this copy settles the message
 	pool    *pool // for a group message, the pool in which it holds a slot
+	place
 
 	isExpired bool // the listener returned the message because its time to live had ended
 
@@ -48,16 +49,19 @@ var errListenerStuck = fmt.Errorf("%w: the listener did not reply within its tim
 func (d *delivery) size() int { return len(d.msg.Body) + messageBytes }
 
 func (d *delivery) event() api.ListenerEvent {
-	return api.ListenerEvent{Type: api.ListenerMessage, Seq: d.seq, Message: new(*d.content())}
+	return api.ListenerEvent{Type: api.ListenerMessage, Seq: d.seq, Message: new(d.content())}
 }
 
 // content returns the message as the listener gets it. A copy that does not affect the result never expires, so that
 // an observer does not silently miss a message that another listener has handled.
-func (d *delivery) content() *api.Message {
-	m := &d.msg.Message
-	if !m.Expires.IsZero() && d.to.role != answers && !d.decides {
-		m = new(*m)
+func (d *delivery) content() api.Message {
+	m := d.msg.Message
+	m.Lane = d.lane
+	switch {
+	case d.to.role != answers && !d.decides:
 		m.Expires = time.Time{}
+	case d.lane != 0 && m.Kind == api.KindBroadcast: // a client that was suspended reads its window before the cancellations
+		m.Expires = m.Deadline
 	}
 	return m
 }
@@ -67,10 +71,13 @@ const maxOffered = 4 << 10
 
 // sendLocked passes d to its listener's client, either directly or by queuing it for Listen to yield.
 func (h *Hub) sendLocked(d *delivery) {
-	l, m := d.to, d.content()
+	l := d.to
 	l.enter(d)
+	h.offered = d.content()
 	isNext := !l.isYielding && len(l.notes) == 0 && l.lost == 0
-	if isNext && l.takesFastPath() && len(m.Body) <= maxOffered && l.opts.Sink.Offer(d.seq, m, h.batch) {
+	isTaken := isNext && l.takesFastPath() && len(d.msg.Body) <= maxOffered && l.opts.Sink.Offer(d.seq, &h.offered, h.batch)
+	h.offered.Body = nil
+	if isTaken {
 		l.given[d.seq] = d
 		return
 	}
@@ -91,6 +98,7 @@ func (h *Hub) finishLocked(d *delivery, r result) {
 		l.taken--
 	} else if l.role == answers {
 		d.reportServiceTime()
+		l.resizeWindows(d)
 	}
 	d.leavePool()
 	h.touchLocked(l)
@@ -113,7 +121,8 @@ func (h *Hub) finishLocked(d *delivery, r result) {
 		h.settleLocked(m, result{err: errGivenBack})
 	default:
 		m.at = nil
-		l.waiting.release(m.lane)
+		h.leaveWindowLocked(d)
+		l.waiting.rewind(m)
 		h.routeLocked(m)
 	}
 }

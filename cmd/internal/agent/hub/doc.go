@@ -9,6 +9,7 @@
 // A message enters in entry.go or fastpath.go. decide.go selects the listeners that are responsible for its result,
 // based on their roles and states. route.go hands the message to a free listener, or queues it for all that could
 // take it (queue.go). A queued message has no goroutine, and is routed again whenever one of its listeners changes.
+// window.go sends ordered messages ahead to a client that keeps their order.
 // After a reconnect, resume.go returns a stored job to the client that was running it. isolation.go runs a job alone
 // after a crash, and abandoned.go keeps a job away from a listener in which it hangs.
 //

@@ -15,10 +15,10 @@ import (
 
 // Hub delivers an agent's messages to its listeners. All methods may be called concurrently.
 //
-// Each listener gets a sender's pushes in order and one at a time. It also gets broadcasts one at a time, in a single
-// order across senders. Different listeners do not wait for each other. When a listener detaches, its unsent messages
-// go to another listener. Messages already sent to the detached listener fail without a result, because it may have
-// acted on them.
+// Each listener handles a sender's pushes, and each kind of its broadcasts, in order and one at a time. It serves these
+// lanes in turn. Different listeners do not wait for each other. When a listener detaches, its unsent messages go to
+// another listener. Messages already sent to the detached listener fail without a result, because it may have acted on
+// them; window.go has the exception.
 //
 // The node is a member of its listeners' groups. A message to such a group goes only to the listeners that joined it.
 // If none is free, the message is rejected instead of queued, because another member may be free.

@@ -41,6 +41,7 @@ type listener struct {
 	hasTopics  bool // the client has specified opts.Topics
 	activity
 	resumption
+	windows
 	process    *process
 	hasCrashed bool // its client disconnected without draining or canceling it
 
@@ -86,7 +87,7 @@ func newListener(opts api.ListenOptions, memory *budget.Budget) *listener {
 	return &listener{
 		listenerID: rand.Text(), opts: opts, role: roleOf(opts), hasTopics: hasTopics, activity: newActivity(opts),
 		waiting: newQueue(memory), given: make(map[uint64]*delivery), wake: make(chan struct{}, 1),
-		process: new(process), abandoned: make(map[string]*delivery),
+		process: new(process), abandoned: make(map[string]*delivery), started: make(map[laneKey][]*delivery),
 	}
 }
 
@@ -94,23 +95,25 @@ func (l *listener) matches(m *message) bool { return matchAny(l.opts.Topics, m.T
 
 func (l *listener) getsCopies() bool { return l.role != answers && l.presence == serving }
 
-func (l *listener) load() int { return len(l.unsent) + len(l.given) }
+// load returns the number of slots in use.
+func (l *listener) load() int { return len(l.unsent) + len(l.given) - l.followers }
 
 func (l *listener) hasSlot() bool { return l.load() < l.capacity() }
 
 // stuckSince returns the time since which all slots of l have been held by cancelled work that has not stopped, or
 // zero. Such a client may still answer pings, but like a frozen one it gets no messages.
 func (l *listener) stuckSince() (since time.Time) {
-	if l.hasSlot() {
-		return time.Time{}
-	}
+	stuck := 0
 	for _, d := range l.given {
-		if d.stuckAt.IsZero() {
-			return time.Time{}
+		if !d.stuckAt.IsZero() {
+			stuck++
 		}
 		if d.stuckAt.After(since) {
 			since = d.stuckAt
 		}
+	}
+	if stuck < l.capacity() {
+		return time.Time{}
 	}
 	return since
 }
@@ -124,7 +127,7 @@ func (l *listener) isFinished() bool {
 		return false
 	}
 	last, takes := l.takesUpTo()
-	return !takes || l.waiting.next(last) == nil
+	return !takes || !l.waiting.hasUpTo(last)
 }
 
 func (l *listener) enter(d *delivery) {

@@ -10,7 +10,10 @@ import (
 // This file limits the memory of queued messages that are delivered in order, such as pushes and broadcasts. Other
 // queued messages are charged to their connections, and copies.go limits the copies.
 
-const stallTimeout = time.Second
+const (
+	stallTimeout   = time.Second
+	shortLaneBytes = queueBytes / 16
+)
 
 func (m *message) cost(queues int) int { return len(m.Body) + messageBytes + queues*entryBytes }
 
@@ -36,10 +39,11 @@ func (m *message) refund() {
 }
 
 // canAccept reports whether m, which would wait in the given number of queues, fits into q. A full queue still
-// accepts one message from each new sender, up to twice its limit, so that a flood of small messages cannot starve a
-// large one.
+// accepts messages for short lanes, up to twice its limit, so that a flood cannot keep other senders out.
 func (q *queue) canAccept(m *message, queues int) bool {
-	return q.memory.Fits(m.cost(queues)) || q.lanes[m.lane] == nil && q.memory.Held() < 2*queueBytes
+	lane := q.lanes[m.lane]
+	isShort := lane == nil || lane.bytes < shortLaneBytes
+	return q.memory.Fits(m.cost(queues)) || isShort && q.memory.Held() < 2*queueBytes
 }
 
 // fullQueuesLocked returns the listeners whose full queues keep the new message m from being accepted. It returns nil
@@ -47,6 +51,7 @@ func (q *queue) canAccept(m *message, queues int) bool {
 func (h *Hub) fullQueuesLocked(m *message) (full []*listener) {
 	m.number = h.arrivals + 1 // order m after all queued messages
 	a := h.audienceOfLocked(m.Group, m.Topic)
+	m.audience = a
 	listeners := a.listeners
 	switch h.decideLocked(a, m.Kind, m.claim) {
 	case byPrinters:

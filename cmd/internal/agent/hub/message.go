@@ -33,6 +33,8 @@ type message struct {
 	stage  stage
 	claim  claim
 
+	audience *audience // as of its latest routing
+
 	entry        *list.Element   // in Hub.waiting, or nil
 	queueEntries []queueEntry    // its entries in listeners' queues
 	payer        *budget.Account // account charged while the message is queued in an ordered lane
@@ -158,8 +160,7 @@ func (h *Hub) settleLocked(m *message, r result) {
 	h.leaveQueuesLocked(m)
 	h.unlistLocked(m)
 	if m.at != nil {
-		m.at.to.waiting.release(m.lane)
-		h.touchLocked(m.at.to)
+		h.leaveWindowLocked(m.at)
 	}
 	m.stage, m.at, m.result = settled, nil, r
 	m.nextSettled, h.settled = h.settled, m

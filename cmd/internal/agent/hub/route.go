@@ -32,6 +32,7 @@ func (h *Hub) routeLocked(m *message) {
 		return
 	}
 	a := h.audienceOfLocked(m.Group, m.Topic)
+	m.audience = a
 	decider := h.decideLocked(a, m.Kind, m.claim)
 	if decider == byHandlers || decider == byAwayHandler {
 		m.claim = forHandlers
@@ -94,7 +95,7 @@ func (l *listener) admits(m *message) bool {
 
 func nextFree(listeners []*listener, m *message) (next *listener) {
 	for _, l := range listeners {
-		if m.fits(l) && l.hasSlot() && (next == nil || l.lastAssigned < next.lastAssigned) && l.waiting.isNextInLane(m) {
+		if m.fits(l) && (next == nil || l.lastAssigned < next.lastAssigned) && l.takesNow(m) {
 			next = l
 		}
 	}
@@ -107,17 +108,27 @@ func (h *Hub) dispatchLocked(l *listener) {
 		if !takes {
 			return
 		}
-		m := l.waiting.next(last)
+		m := l.nextQueued(last)
 		switch {
 		case m == nil:
 			return
 		case l.presence == draining && m.hasSuccessor():
 			h.leaveQueuesIfLocked(m, func(at *listener) bool { return at == l })
-		case l.hasSlot():
+		case l.hasSlot(), l.holdsSlotFor(m):
 			h.assignLocked(m, l)
+			h.endTurnLocked(l, m.lane)
 		default:
 			return
 		}
+	}
+}
+
+// endTurnLocked puts a lane behind the others unless its window can take more, so that a long lane delays no other.
+func (h *Hub) endTurnLocked(l *listener, key laneKey) {
+	lane, window := l.waiting.lanes[key], l.started[key]
+	if lane != nil && (len(window) == 0 || !l.canExtend(window)) {
+		h.arrivals++
+		lane.servedAt = h.arrivals
 	}
 }
 
@@ -157,6 +168,7 @@ func (h *Hub) assignLocked(m *message, l *listener) {
 	if d.isRemoteJob() {
 		timeout.SetRemote(m.ctx, true)
 	}
+	l.enterWindow(d, now)
 	h.sendLocked(d)
 	h.occupyLocked(d, now)
 }
@@ -165,11 +177,12 @@ func (h *Hub) occupyLocked(d *delivery, now time.Time) {
 	l, m := d.to, d.msg
 	m.stage, m.at = assigned, d
 	d.begun = now
-	l.waiting.begin(m)
 	h.assignments++
 	l.lastAssigned = h.assignments
 	h.takePoolSlotLocked(d)
-	h.limitAnswerLocked(d, now)
+	if !d.isFollower {
+		h.limitAnswerLocked(d, now)
+	}
 	h.touchLocked(l)
 }
 

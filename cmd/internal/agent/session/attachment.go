@@ -72,7 +72,7 @@ func (s *session) attach(f *frame.FromClient) error {
 	if opts.Answer {
 		s.holder.hasJobs.Store(true)
 	}
-	opts.Sink, opts.Process = a, s
+	opts.Sink, opts.Process, opts.Lanes = a, s, s.keepsLanes
 	open := s.Agent.Listen
 	if isSubscription {
 		open = s.Agent.Subscribe

@@ -35,6 +35,7 @@ type session struct {
 	readsOutputs bool
 	answersPings bool
 	answersMarks bool
+	keepsLanes   bool
 	isUnordered  bool
 	wantsGoodbye atomic.Bool // atomic, because stop may read it while the first frame is being handled
 
@@ -215,7 +216,7 @@ func (s *session) hello(f *frame.FromClient) error {
 	if !s.begun {
 		s.greeted, s.raw, s.forCommand = true, f.Raw && s.conn.CarriesRaw(), f.Wording == frame.WordingCommand
 		s.answersPings, s.answersMarks, s.isUnordered = f.Pings, f.Marks, f.Unordered
-		s.givesResults, s.readsOutputs = f.Results, f.Outputs
+		s.givesResults, s.readsOutputs, s.keepsLanes = f.Results, f.Outputs, f.Lanes
 		s.wantsGoodbye.Store(f.Goodbye)
 		s.wording = cmp.Or(f.Wording, f.Language)
 		if !s.IsLocal {
