@@ -17,6 +17,8 @@ export class Delivery {
     this.wantsResult = frame.message.wants_result === true;
     /** @type {string | undefined} */
     this.expires = frame.message.expires;
+    /** @type {number | undefined} */
+    this.lane = frame.message.lane;
     this.message = new Message(body, frame.message, this);
   }
 

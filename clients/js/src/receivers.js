@@ -85,6 +85,10 @@ export class Receiver {
   #beginning;
   /** @type {Queue<Delivery | Gap | Mark>} */
   #queue = new Queue();
+  /** @type {Map<number | undefined, Delivery>} */
+  #busyLanes = new Map(); // by lane, the running message that the others wait for
+  /** @param {Delivery | Gap | Mark} item */
+  #mayStart = (item) => !(item instanceof Delivery && this.#busyLanes.has(item.lane));
   #received = 0;
   #sliceEnds = 0;
   #messageBytes = 0; // size limit of the latest session
@@ -141,6 +145,7 @@ export class Receiver {
   async #cancelAndCount(unhandled) {
     unhandled.isComplete = this.isExhausted;
     unhandled.lost = [...this.inProgress].filter((delivery) => this.#isLostSilently(delivery)).length;
+    unhandled.lanes = new Set(this.#busyLanes.keys());
     if (this.#session && this.#isAttached) {
       this.#session.write({ type: "drain", ref: this.#ref, declined: true });
     } else { // the agent cannot report its count
@@ -169,7 +174,7 @@ export class Receiver {
         this.#reach(item);
         continue;
       }
-      if (this.#isLostSilently(item)) unhandled.lost++;
+      if (!unhandled.isTakenBack(item.lane) && this.#isLostSilently(item)) unhandled.lost++;
       this.#answer(item, { error: "its receiver has stopped", not_now: true }); // the agent sends more only after an answer
     }
   }
@@ -308,8 +313,8 @@ export class Receiver {
   }
 
   #loseAttachment() {
-    const { connection, fields } = this.#settings;
-    const mayHaveMissed = this.#isAttached && (fields.type === "subscribe" || !this.#hasJobs) && !connection.isClosed;
+    const { connection, fields, onLagged } = this.#settings;
+    const mayHaveMissed = this.#isAttached && (fields.type === "subscribe" || !this.#hasJobs || onLagged) && !connection.isClosed;
     this.#detach();
     if (this.#stored) {
       this.#stored.orphanAll();
@@ -383,6 +388,7 @@ export class Receiver {
     if (waiting instanceof Delivery) this.#answer(waiting, { error: "it was canceled before its handler started", not_now: true });
     const running = [...this.inProgress].find((job) => job.seq === seq && job.session === this.#session);
     this.#interrupt(reason ?? "the sender stopped waiting", (job) => job === running);
+    this.wake(); // the next message of the same lane may start
     if (running && reason?.startsWith(TIMEOUT_REASON)) {
       this.#stuck?.timedOut(running);
       const problem = `the handler of message ${running.message.id} was canceled: ${reason}`;
@@ -416,21 +422,28 @@ export class Receiver {
     for (const delivery of this.inProgress) {
       if (!matches(delivery)) continue;
       this.#stuck?.cancelled(delivery);
+      this.#leaveLane(delivery);
       delivery.controller.abort(new ParleyError("canceled", reason));
     }
+  }
+
+  /** @param {Delivery} delivery */
+  #leaveLane(delivery) {
+    if (this.#busyLanes.get(delivery.lane) === delivery) this.#busyLanes.delete(delivery.lane);
   }
 
   // Methods for the consumer of the queue.
 
   /** Returns the next message, after reporting any gaps before it. The caller must then call succeed or fail. */
   take() {
-    for (let item = this.#queue.shift(); item; item = this.#queue.shift()) {
+    for (let item = this.#queue.takeFirst(this.#mayStart); item; item = this.#queue.takeFirst(this.#mayStart)) {
       if (item instanceof Delivery && item.hasExpired) {
         this.#answer(item, { expired: true });
         continue;
       }
       if (item instanceof Delivery) {
         this.inProgress.add(item);
+        if (item.lane) this.#busyLanes.set(item.lane, item);
         this.#stored?.begin(item);
         return item;
       }
@@ -529,6 +542,7 @@ export class Receiver {
       if (!mayWait) this.#session.writeNow();
     }
     this.inProgress.delete(delivery);
+    this.#leaveLane(delivery);
     this.#stuck?.returned(delivery);
     this.#endIfDone();
   }

@@ -61,7 +61,9 @@ const TICK = 1000;
 const TICKS_TO_PROBE = 15;
 const TICKS_TO_GIVE_UP = 60;
 const PROBE_BYTES = 128 << 10; // send a liveness probe after this much output
-const HELLO = { type: "hello", raw: true, pings: true, marks: true, results: true, outputs: true, goodbye: true, language: "javascript" };
+const HELLO = {
+  type: "hello", raw: true, pings: true, marks: true, lanes: true, results: true, outputs: true, goodbye: true, language: "javascript",
+};
 const HEARTBEAT = Uint8Array.of(10); // an empty line
 
 /** The session closed before a call was answered. */

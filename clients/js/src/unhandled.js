@@ -10,6 +10,18 @@ export class Unhandled {
   lost = 0;
   kept = 0; // kept by the agent for the next listener
   isComplete = false; // the agent has reported its own count
+  /** @type {Set<number | undefined>} */
+  lanes = new Set(); // the lanes whose first unanswered message has been counted
+
+  /**
+   * Returns whether the agent takes back and counts the next discarded message, as it does for all but a lane's first.
+   * @param {number | undefined} lane
+   */
+  isTakenBack(lane) {
+    const isFollower = lane !== undefined && this.lanes.has(lane);
+    this.lanes.add(lane);
+    return isFollower;
+  }
 
   /** @param {string} name */
   error(name) {

@@ -71,6 +71,21 @@ export class Queue {
     return item;
   }
 
+  /**
+   * Removes and returns the first matching item.
+   * @param {(item: T) => boolean} matches
+   */
+  takeFirst(matches) {
+    for (let i = this.#start; i < this.#items.length; i++) {
+      const item = /** @type {T} */ (this.#items[i]);
+      if (!matches(item)) continue;
+      this.#items.copyWithin(this.#start + 1, this.#start, i);
+      this.#items[this.#start] = item;
+      return this.shift();
+    }
+    return undefined;
+  }
+
   /** @param {(item: T) => boolean} matches */
   remove(matches) {
     const items = /** @type {T[]} */ (this.#items.slice(this.#start));

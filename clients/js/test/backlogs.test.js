@@ -14,6 +14,31 @@ async function start(t) {
   return { machine, client: await machine.connect() };
 }
 
+test("pushes keep their order across a stop", async (t) => {
+  const { machine, client } = await start(t);
+  const [count, blocked, first, never, steps] = [400, 300, new Gate(), new Gate(), []];
+  const handle = async (message) => {
+    if (message.kind !== "push") return;
+    const number = Number(message.text);
+    steps.push(number);
+    await (number === blocked ? never.handler(message) : first.opened);
+    await new Promise(setImmediate);
+    steps.push(number);
+  };
+  const stopping = await machine.connect();
+  await stopping.listen("job", { slots: 2 }, handle);
+  for (const i of range(count)) await client.push("a", "job", String(i));
+  await client.flush();
+  first.open();
+  await until(() => steps.includes(blocked));
+  await client.request("a", "job"); // passes the window, in the second slot
+  await stopping.close({ grace: 0 });
+  assert.match(machine.errors[0].message, /\(1 lost, 99 kept/);
+  await client.listen("job", { slots: 2 }, handle);
+  await until(() => steps.length >= 2 * count - 1);
+  assert.deepEqual(steps, range(count).flatMap((i) => i === blocked ? [i] : [i, i]));
+});
+
 test("a slow node delays no other", { timeout: LIMIT / 2 }, async (t) => {
   const { machine, client } = await start(t);
   const body = new Uint8Array(100000);

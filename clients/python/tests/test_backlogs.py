@@ -22,6 +22,31 @@ class Backlogs(AsyncCase):
         self.client = await self.connect()
         self.topic = self.id().rpartition(".")[2]
 
+    async def test_pushes_keep_their_order_across_a_stop(self) -> None:
+        count, blocked, start = 400, 300, asyncio.Event()
+        steps: list[int] = []
+
+        async def handle(message: parley.Message) -> None:
+            if message.kind == "push":
+                steps.append(int(message.text))
+                await start.wait()
+                await asyncio.sleep(LIMIT if steps[-1] == blocked else 0)
+                steps.append(int(message.text))
+
+        client = await self.connect()
+        await client.listen(self.topic, handle, slots=2)
+        for i in range(count):
+            await self.client.push("a", self.topic, str(i))
+        await self.client.flush()
+        start.set()
+        await until(lambda: blocked in steps)
+        await self.client.request("a", self.topic)  # passes the window, in the second slot
+        await client.close(0)
+        self.assertIn(f"(1 lost, {count - blocked - 1} kept", str(self.errors[0]))
+        await self.client.listen(self.topic, handle, slots=2)
+        await until(lambda: steps.count(count - 1) == 2)
+        self.assertEqual(steps, [i for i in range(count) for _ in range(1 if i == blocked else 2)])
+
     async def test_slow_node_delays_no_other(self) -> None:
         client, body = self.client, bytes(100_000)
         await client.listen(self.topic, lambda m: None)

@@ -275,6 +275,9 @@ class Client:
         The node is a member of each group in group while the listener is active. The listener stops after limit
         messages. With answer=False, it receives copies of all messages except requests. With watch=True, it receives
         copies of all messages, which never count as handled.
+
+        on_lagged receives the number of missed pushes and broadcasts, or None after a reconnect. Reload any state that
+        depends on them then.
         """
         if timeout is not None and seconds("timeout", timeout) <= 0:
             raise Error("usage", f"the timeout of listen is {timeout}; it must be above 0, or math.inf for no limit")

@@ -34,6 +34,7 @@ class Listener(Receiver):
         self._slots: int = fields.get("slots", 1)
         self._workers: dict[asyncio.Task[None], Message | None] = {}  # maps each worker to its current message
         self._starting: asyncio.Task[None] | None = None  # a worker that has not run yet
+        self._busy_lanes: dict[int, Head] = {}  # by lane, the running message that the others wait for
         self._quick_replies = 0  # count since a worker last exceeded its time slice
         self._stuck: StuckHandlers | None = None
         self._received_at_check = -1
@@ -70,8 +71,19 @@ class Listener(Receiver):
     def _is_calling(self) -> bool:
         return asyncio.current_task() in self._workers
 
+    def _find_next(self) -> int | None:
+        """Return the index of the first queue entry that is not waiting for its lane."""
+        for index, item in enumerate(self._queue):
+            if not isinstance(item, Message) or item._head.lane not in self._busy_lanes:
+                return index
+        return None
+
+    def _leave_lane(self, head: Head) -> None:
+        if head.lane and self._busy_lanes.get(head.lane) is head:
+            del self._busy_lanes[head.lane]
+
     def _wake(self) -> None:
-        if not self._queue:
+        if self._find_next() is None:
             self._is_idle = True
             if self._exhausted and not self._workers:
                 self._end()
@@ -82,7 +94,7 @@ class Listener(Receiver):
             self._workers[self._starting] = None
 
     async def _work(self) -> None:
-        """Handle messages until the queue is empty or the time slice is used up.
+        """Handle messages until none may start or the time slice is used up.
 
         While messages are waiting, one more worker is always scheduled, in case this handler suspends. Handlers that
         never suspend therefore need only two tasks for a whole batch.
@@ -102,19 +114,25 @@ class Listener(Receiver):
         slice_ends = monotonic() + SLICE_SECONDS
         try:
             while queue:
-                message = queue.popleft()
+                index = self._find_next() if self._busy_lanes else 0
+                if index is None:
+                    return
+                message = queue[index]
+                del queue[index]
                 if not isinstance(message, Message):
                     self._reach(message)
                     continue
                 if message._head.has_expired():
                     self._write_answer(message._head, {"expired": True}, b"")
                     continue
+                head = message._head
+                if head.lane:
+                    self._busy_lanes[head.lane] = head
                 if not queue:
                     self._is_idle = True
                 elif self._starting is None and len(workers) < self._slots:
                     self._wake()
                 workers[worker] = message
-                head = message._head
                 if self._stored and not head.is_request:
                     self._stored.begin(head)
                 context = base.copy()
@@ -127,6 +145,8 @@ class Listener(Receiver):
                             await wait_for_abandoned(in_executors)
                 if head.seq is not None or self._unhandled or type(outcome) is not bytes:
                     self._conclude(message, outcome)
+                if head.lane:
+                    self._leave_lane(head)
                 if monotonic() > slice_ends:
                     self._quick_replies = 0
                     return  # let the event loop read cancellations; another worker continues
@@ -137,6 +157,8 @@ class Listener(Receiver):
             raise
         finally:
             last = workers.pop(worker)
+            if last:
+                self._leave_lane(last._head)
             if last and self._stuck:
                 self._stuck.returned(last._head)
             self._wake()
@@ -186,11 +208,13 @@ class Listener(Receiver):
             if message and matches(message._head) and not message._head.cancelled:
                 message._head.cancelled = True
                 worker.cancel()
+                self._leave_lane(message._head)
                 if self._stuck:
                     self._stuck.cancelled(message._head)
 
     def _cancel_job(self, seq: int, reason: str) -> None:
         super()._cancel_job(seq, reason)
+        self._wake()  # the next message of the same lane may start
         if not self._stuck or not reason.startswith(TIMEOUT_REASON):
             return
         for message in self._running():

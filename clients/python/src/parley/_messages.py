@@ -51,7 +51,7 @@ class Reply(_Body):
 class Head:
     """The metadata of a message frame. Messages without a seq share one Head if their metadata is equal."""
 
-    __slots__ = ("_fields", "seq", "is_request", "session", "cancelled")
+    __slots__ = ("_fields", "seq", "is_request", "session", "cancelled", "lane")
 
     def __init__(self, fields: dict[str, Any] | bytes, seq: int | None, is_request: bool, session: object) -> None:
         """fields is the frame's "message" object, or the frame's raw line, which is parsed on demand."""
@@ -60,6 +60,7 @@ class Head:
         self.is_request = is_request
         self.session = session
         self.cancelled = False
+        self.lane: int | None = None if isinstance(fields, bytes) else fields.get("lane")  # a request has none
 
     def __reduce__(self) -> tuple[Any, ...]:
         """Omit the session, so that a message can be pickled for another process."""

@@ -131,6 +131,7 @@ class Receiver:
         unhandled = Unhandled()
         unhandled.is_complete = self._exhausted
         unhandled.lost = sum(self._is_lost_silently(message) for message in self._running())
+        unhandled.lanes = {message._head.lane for message in self._running()}
         self._unhandled = unhandled
         self._draining = True
         if self._session and self._is_attached:
@@ -157,7 +158,8 @@ class Receiver:
             if not isinstance(item, Message):
                 self._reach(item)
             else:
-                unhandled.lost += self._is_lost_silently(item)
+                if not unhandled.is_taken_back(item._head.lane):
+                    unhandled.lost += self._is_lost_silently(item)
                 self._answer_error(item._head, "its receiver has stopped", not_now=True)  # the agent sends more only after an answer
 
     def _is_lost_silently(self, message: Message) -> bool:
@@ -291,7 +293,8 @@ class Receiver:
         self._close_gap()
 
     def _lose_attachment(self) -> None:
-        if self._is_attached and (self._kind == "subscribe" or not self._has_jobs) and self._connection.is_open:
+        reports_gaps = self._kind == "subscribe" or not self._has_jobs or self._on_lagged is not None
+        if self._is_attached and reports_gaps and self._connection.is_open:
             self._has_open_gap = True
         if self._stored:
             self._stored.orphan_all()

@@ -22,7 +22,7 @@ _CACHED_HEADS = 1024
 FROZEN_SECONDS = 5  # a call fails this long after its timeout, even if the agent answers probes
 _TICKS_TO_PROBE = 15
 _TICKS_TO_GIVE_UP = 60
-_HELLO = frame("hello", raw=True, pings=True, marks=True, results=True, outputs=True, goodbye=True, language="python")
+_HELLO = frame("hello", raw=True, pings=True, marks=True, lanes=True, results=True, outputs=True, goodbye=True, language="python")
 _HEARTBEAT = b"\n"
 
 _parse = json.JSONDecoder().raw_decode

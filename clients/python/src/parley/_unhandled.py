@@ -14,6 +14,13 @@ class Unhandled:
         self.lost = 0
         self.kept = 0  # kept by the agent for the next listener
         self.is_complete = False  # the agent has reported its own count
+        self.lanes: set[int | None] = set()  # the lanes whose first unanswered message has been counted
+
+    def is_taken_back(self, lane: int | None) -> bool:
+        """Return whether the agent takes back and counts the next discarded message, as it does for all but a lane's first."""
+        is_follower = lane is not None and lane in self.lanes
+        self.lanes.add(lane)
+        return is_follower
 
     def error(self, name: str) -> Error | None:
         total = self.lost + self.kept
