@@ -21,6 +21,10 @@ type library interface {
 
 	subscribe(onBody func([]byte))
 	publish(body []byte) // returns when the agent or server has confirmed the message
+
+	listen(onBody func([]byte))
+	push(body []byte)      // returns when the agent or server has confirmed the message
+	broadcast(body []byte) // returns when the listener has handled the message
 }
 
 const (
@@ -66,6 +70,23 @@ func (p parleyLibrary) publish(body []byte) {
 	rig.Must(p.client.Publish(context.Background(), newsTopic, body))
 }
 
+func (p parleyLibrary) listen(onBody func([]byte)) {
+	handle := func(_ context.Context, m client.Message) ([]byte, error) {
+		onBody(m.Body)
+		return nil, nil
+	}
+	onLagged := client.OnLagged(func(missed int) { log.Fatalf("the listener has missed %d messages", missed) })
+	rig.Must(p.client.Listen(context.Background(), newsTopic, handle, client.Slots(serviceSlots), onLagged))
+}
+
+func (p parleyLibrary) push(body []byte) {
+	rig.Check(p.client.Push(context.Background(), serviceNode, newsTopic, body))
+}
+
+func (p parleyLibrary) broadcast(body []byte) {
+	rig.Must(p.client.Broadcast(context.Background(), newsTopic, body))
+}
+
 type natsLibrary struct{ conn *nats.Conn }
 
 func (n natsLibrary) serveEcho() {
@@ -87,7 +108,12 @@ func (n natsLibrary) request(to string, body []byte) []byte {
 }
 
 func (n natsLibrary) subscribe(onBody func([]byte)) {
-	rig.Must(n.conn.Subscribe(newsTopic, func(m *nats.Msg) { onBody(m.Data) }))
+	rig.Must(n.conn.Subscribe(newsTopic, func(m *nats.Msg) {
+		onBody(m.Data)
+		if m.Reply != "" {
+			rig.Check(m.Respond(nil))
+		}
+	}))
 	rig.Check(n.conn.Flush())
 	time.Sleep(100 * time.Millisecond) // NATS does not report when the other server knows of the subscription
 }
@@ -96,3 +122,9 @@ func (n natsLibrary) publish(body []byte) {
 	rig.Check(n.conn.Publish(newsTopic, body))
 	rig.Check(n.conn.Flush())
 }
+
+func (n natsLibrary) listen(onBody func([]byte)) { n.subscribe(onBody) }
+
+func (n natsLibrary) push(body []byte) { n.publish(body) }
+
+func (n natsLibrary) broadcast(body []byte) { rig.Must(n.conn.Request(newsTopic, body, callTimeout)) }

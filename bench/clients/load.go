@@ -50,12 +50,20 @@ func runCaller(args []string) {
 	fmt.Println(warm+count, float64(count)/time.Since(begun).Seconds())
 }
 
-// runPublisher counts the messages that arrive. Arguments: protocol, the publisher's address, the subscriber's, size, seconds.
-func runPublisher(args []string) {
+// runPublisher counts the messages that arrive. kind is "publish", "push" or "broadcast".
+// Arguments: protocol, the publisher's address, the subscriber's, size, seconds.
+func runPublisher(kind string, args []string) {
 	publisher, subscriber, body, span := connect(args[0], args[1]), connect(args[0], args[2]), bodyOf(args[3]), secondsOf(args[4])
 	inFlight := make(chan struct{}, min(8192, 2<<20/len(body))) // few enough that neither system drops a message
 	var arriving sync.WaitGroup
-	subscriber.subscribe(func(got []byte) {
+	receive, send := subscriber.subscribe, publisher.publish
+	switch kind {
+	case "push":
+		receive, send = subscriber.listen, publisher.push
+	case "broadcast":
+		receive, send = subscriber.listen, publisher.broadcast
+	}
+	receive(func(got []byte) {
 		expectBody(got, body)
 		<-inFlight
 		arriving.Done()
@@ -65,7 +73,7 @@ func runPublisher(args []string) {
 		return repeat(manyCallers, span, func() {
 			inFlight <- struct{}{}
 			arriving.Add(1)
-			publisher.publish(body)
+			send(body)
 		})
 	}
 	warm := flood()

@@ -11,6 +11,8 @@
 //   - Publishes, pushes: messages a second that reach one receiver. At most 8,192 or 2 MiB are under way, so none is dropped.
 //     Package client confirms every publish, so 64 goroutines publish, and with nats.go each calls Publish and then Flush.
 //     Neither Python client waits for a confirmation.
+//   - Pushes and broadcasts from Go: 64 goroutines send to one listener. A push is compared with Publish and Flush, and a
+//     broadcast, which waits for the handler, with a request.
 //
 // A second table has the CPU time of the Go requests, for secured agents and for one NATS server.
 //
@@ -77,8 +79,8 @@ func runRole(role string, args []string) bool {
 		runService(args)
 	case "request":
 		runCaller(args)
-	case "publish":
-		runPublisher(args)
+	case "publish", "push", "broadcast":
+		runPublisher(role, args)
 	default:
 		return false
 	}

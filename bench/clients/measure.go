@@ -29,7 +29,7 @@ func measureRound(r *rig.Rig, rows []*row, running []*servers, duration time.Dur
 			startServices(r, row.load, running)
 		}
 		for _, s := range running {
-			if s.protocol == "parley" || row.test.existsInNATS() {
+			if s.protocol == "parley" || row.existsInNATS() {
 				measure(r, row, s, duration)
 			}
 		}

@@ -28,7 +28,7 @@ var (
 
 // test is what a client program does.
 type test struct {
-	role        string // "request", "publish", or in Python "push" and "push-copy"
+	role        string // "request", "publish", "push", in Go "broadcast", or in Python "push-copy"
 	to          string // the receiver of requests
 	outstanding int
 	option      string // of each message, as load.py names it; empty for none
@@ -42,16 +42,13 @@ var (
 	groupRequests = test{role: "request", to: serviceGroup, outstanding: manyCallers}
 	publishes     = test{role: "publish"}
 	pushes        = test{role: "push"}
+	broadcasts    = test{role: "broadcast"}
 	copiedPushes  = test{role: "push-copy"}
 )
 
 func (t test) with(option string) test {
 	t.option = option
 	return t
-}
-
-func (t test) existsInNATS() bool {
-	return (t.role == "request" || t.role == "publish") && (t.option == "" || t.option == "header")
 }
 
 // row has the results of one load and test.
@@ -71,6 +68,11 @@ type row struct {
 }
 
 func (r *row) String() string { return r.name }
+
+func (r *row) existsInNATS() bool {
+	t := r.test
+	return r.load.language == "Go" || (t.role == "request" || t.role == "publish") && (t.option == "" || t.option == "header")
+}
 
 // withBases returns rows, and before them the rows that they are compared with.
 func withBases(rows []*row) (all []*row) {
@@ -92,6 +94,12 @@ func plainTable() table {
 			&row{name: l.name + "-group", title: "by group", load: l, test: groupRequests},
 			&row{name: l.name + "-publish", title: "publishes a second", load: l, test: publishes},
 		)
+		if l == smallGo {
+			rows = append(rows,
+				&row{name: l.name + "-push", title: "pushes a second", load: l, test: pushes},
+				&row{name: l.name + "-broadcast", title: "reliable broadcasts a second", load: l, test: broadcasts},
+			)
+		}
 	}
 	return table{rows, []system{agents, securedAgents, twoNATS, oneNATS}, printPlain}
 }
