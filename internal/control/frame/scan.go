@@ -10,7 +10,7 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
-// scanner is the fast path of parse. It handles answers and non-broadcast messages whose body is raw or absent. The
+// scanner is the fast path of parse. It handles answers and messages whose body is raw or absent. The
 // JSON must start with the type and have no white space or escapes. Anything else falls back to parse, which alone
 // reports errors. FuzzScan checks that the two agree.
 type scanner struct {
@@ -52,6 +52,8 @@ func (s *scanner) scanType(f *FromClient) bool {
 		f.Type = api.KindPush
 	case api.KindOutbox:
 		f.Type = api.KindOutbox
+	case api.KindBroadcast:
+		f.Type = api.KindBroadcast
 	case TypeAnswer:
 		f.Type = TypeAnswer
 	}
@@ -78,7 +80,7 @@ func (s *scanner) scanValue(name []byte, f *FromClient, size *int64) (ok bool) {
 		return ok && !isAnswer
 	case api.ParamNode:
 		f.Node, ok = s.text()
-		return ok && !isAnswer && f.Type != api.KindPublish
+		return ok && !isAnswer && f.Type != api.KindPublish && f.Type != api.KindBroadcast
 	case api.ParamTimeout:
 		f.Timeout, ok = s.duration()
 		return ok && !isAnswer

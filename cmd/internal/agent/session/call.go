@@ -52,9 +52,9 @@ func (s *session) deliver(f *frame.FromClient) error {
 	c.cancel = cancel
 	d.Put.UniqueID = !c.IsLocal || !c.forCommand
 	switch {
-	case d.Kind != api.KindPublish && d.Kind != api.KindPush && d.Kind != api.KindOutbox:
+	case d.Kind == api.KindSend, d.Kind == api.KindRequest:
 		go c.run(ctx, cancel, d)
-	case s.isUnordered:
+	case d.Kind == api.KindBroadcast, s.isUnordered:
 		c.runInPool(ctx, cancel, d)
 	default:
 		c.runInLane(ctx, cancel, d)

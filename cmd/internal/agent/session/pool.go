@@ -7,8 +7,8 @@ import (
 
 const poolIdleTime = time.Second
 
-// goroutinePool runs tasks concurrently on reused goroutines. Storing a message needs a deep stack, which a new
-// goroutine would have to grow each time. The session's limit on calls bounds the number of tasks.
+// goroutinePool runs tasks concurrently on reused goroutines. Storing or broadcasting a message needs a deep stack,
+// which a new goroutine would have to grow each time. The session's limit on calls bounds the number of tasks.
 type goroutinePool struct {
 	tasks   chan func() // unbuffered, so only an idle goroutine takes a task
 	members sync.WaitGroup
