@@ -81,6 +81,8 @@ func (s *scanner) scanValue(name []byte, f *FromClient, size *int64) (ok bool) {
 	case api.ParamNode:
 		f.Node, ok = s.text()
 		return ok && !isAnswer && f.Type != api.KindPublish && f.Type != api.KindBroadcast
+	case api.ParamTo: // parse validates it
+		return false
 	case api.ParamTimeout:
 		f.Timeout, ok = s.duration()
 		return ok && !isAnswer

@@ -38,7 +38,7 @@ func (w *specChecker) frames() {
 			t.Errorf("got frame %s, want type %s", data, kind)
 		}
 	}
-	send(`{"type":"hello","ref":0,"raw":false,"pings":false,"marks":true,"results":true,"outputs":true,"goodbye":true,"unordered":false,"language":"python"}`)
+	send(`{"type":"hello","ref":0,"raw":false,"pings":false,"marks":true,"lanes":true,"results":true,"outputs":true,"goodbye":true,"unordered":false,"language":"python"}`)
 	expect("welcome")
 	ping := frame.FromAgent{Type: frame.TypePing} // a real one takes seconds
 	w.valid("ServerFrame", ping.Append(nil))
@@ -100,6 +100,7 @@ func (w *specChecker) frames() {
 	expect("attached")
 	awaited := message(1, "x")
 	awaited.Message.Deadline = time.Now().Add(time.Minute)
+	awaited.Message.Lane = 1
 	records <- awaited
 	expect("message")
 	send(`{"type":"answer","ref":4,"seq":1,"body":"x"}`)
