@@ -53,7 +53,7 @@ func (c failedCall) explainNoListener() *api.Fault {
 	why, listen := noListenerReason(c.to.Topic, c.err), api.Advise("run %s on that node", api.Command("listen"))
 	switch {
 	case peerRejectsBroadcasts(c.err):
-		return c.because(api.CodeNoListener, wiretext.NoBroadcasts, api.Advise("its program must call broadcast.Open"))
+		return c.because(api.CodeNoListener, wiretext.NoBroadcasts, api.Advise("its program must set Config.Handler, or pass a handler to broadcast.Open"))
 	case peerCouldNotStart(c.err):
 		return c.because(api.CodeNoListener, why, api.Advise("correct the command or its limits on that node, and retry"))
 	case failedMember(c.err) != "":
