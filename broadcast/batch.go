@@ -29,7 +29,8 @@ import (
 // message shares a prefix with the last seal of the previous batch.
 //
 // A batch sent as a datagram is acknowledged with the byte 0xB2 and its token. A batch sent as a call has an empty
-// reply. Fixed-size integers are big endian, and varints are those of encoding/binary.
+// reply, or one byte if it is a handover that no second member has. Fixed-size integers are big endian, and varints are
+// those of encoding/binary.
 const (
 	batchMagic = 0xB1
 	ackMagic   = 0xB2

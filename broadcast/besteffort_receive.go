@@ -94,23 +94,23 @@ func (b *Broadcaster) answer(ctx context.Context, from string, request []byte) (
 	defer b.running.Done()
 	switch {
 	case bytes.HasPrefix(request, []byte{batchMagic}):
-		return nil, b.answerBatch(ctx, from, request)
+		return b.answerBatch(ctx, from, request)
 	case bytes.HasPrefix(request, []byte{fetchMagic}):
-		return b.answerFetch(request)
+		return b.answerFetch(from, request)
 	}
 	return nil, b.acceptWithoutMessenger(ctx, from, request)
 }
 
-func (b *Broadcaster) answerBatch(ctx context.Context, from string, batch []byte) error {
+func (b *Broadcaster) answerBatch(ctx context.Context, from string, batch []byte) (reply []byte, err error) {
 	in := intake{b: b, now: time.Now(), isFed: true, from: from, connected: b.connectedPeer(ctx)}
 	header, err := in.takeBatch(batch)
 	switch {
 	case err != nil:
-		return malformed("batch of broadcasts rejected: %v", err)
+		return nil, malformed("batch of broadcasts rejected: %v", err)
 	case header.token == handoverToken:
 		return b.takeOver(ctx, &in)
 	}
-	return nil
+	return nil, nil
 }
 
 // An intake verifies, deduplicates and delivers best-effort messages that have arrived together.

@@ -45,8 +45,9 @@ type outgoing struct {
 	log           messageLog
 	peers         *wiring.GossipPeers
 	feeds         map[uint64]*feed // keyed by instance ID, or by handoverFeed
-	carriers      rotation         // of the handover feed
+	carriers      *rotation        // of the handover feed
 	datagrams     datagramBudget
+	expired       milestone // the last own message that was trimmed before its handover
 	isMaintaining bool
 	progress      await.Notifier
 
@@ -56,7 +57,7 @@ type outgoing struct {
 }
 
 func newOutgoing(b *Broadcaster) *outgoing {
-	o := &outgoing{b: b, port: b.port, feeds: make(map[uint64]*feed)}
+	o := &outgoing{b: b, port: b.port, feeds: make(map[uint64]*feed), carriers: newRotation()}
 	// Derive the first position from the clock, because receivers expect positions to keep increasing even if one
 	// Broadcaster replaces another. The value grows faster than messages can be added under the rate limit.
 	o.log.first = uint64(time.Now().UnixMicro()) / 64
@@ -130,7 +131,12 @@ func (o *outgoing) startFeedsLocked(now time.Time) {
 	if len(o.feeds) == 0 {
 		o.confirmed = o.log.end() // there is no other member
 	}
-	o.log.trim(o.neededLocked(), now)
+	for _, e := range o.log.trim(o.neededLocked(), now) {
+		if o.log.first > o.confirmed && !o.peers.IsCarrier && e.account.instance == o.b.inst {
+			o.expired = milestone{e.number, e.born}
+			o.b.repairs.request(0)
+		}
+	}
 	o.settled = o.log.end()
 	for _, f := range o.feeds {
 		f.next = max(f.next, o.log.first)
@@ -156,7 +162,7 @@ func (o *outgoing) neededLocked() uint64 {
 
 func (o *outgoing) fastestLocked() (fastest *feed) {
 	for _, f := range o.feeds {
-		if f.peer.IsAlive && (fastest == nil || f.next > fastest.next) {
+		if f.peer.IsAlive && !f.isDeaf && (fastest == nil || f.next > fastest.next) {
 			fastest = f
 		}
 	}
@@ -178,6 +184,7 @@ func (o *outgoing) maintain() {
 		expired := o.log.first
 		isMaintaining = len(o.log.entries) > 0
 		o.isMaintaining = isMaintaining
+		o.progress.Notify() // members may have become silent
 		o.mu.Unlock()
 
 		for _, peer := range stalled {
@@ -193,7 +200,7 @@ func (o *outgoing) stalledLocked(now time.Time) (stalled, helpers []wiring.Gossi
 	var silent []*feed
 	for _, f := range o.feeds {
 		switch {
-		case !f.peer.IsAlive || f.peer.IsOutdated:
+		case !f.peer.IsAlive || f.peer.IsOutdated || f.isDeaf:
 		case f.next == o.log.end() || now.Sub(f.progressed) <= stallTime+o.ackTime(f.peer):
 			helpers = append(helpers, f.peer)
 		case now.Sub(f.helped) > max(stallTime, now.Sub(o.log.from(o.log.end() - 1)[0].queued)/2):

@@ -17,8 +17,6 @@ const (
 // drain waits until the live members have acknowledged the messages that are in the log now. It gives up after
 // drainSilence or drainGrace. It returns the log position that follows those messages.
 func (o *outgoing) drain(ctx context.Context) (target uint64) {
-	ticker := time.NewTicker(maintenanceInterval / 2)
-	defer ticker.Stop()
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	target = o.log.end()
@@ -30,8 +28,8 @@ func (o *outgoing) drain(ctx context.Context) (target uint64) {
 		if o.settled >= target {
 			break
 		}
-		if fastest := o.fastestLocked(); fastest.next >= target && firstDone.IsZero() {
-			firstDone = fastest.progressed
+		if o.confirmed >= target && firstDone.IsZero() {
+			firstDone = now
 		}
 		if !firstDone.IsZero() && now.Sub(firstDone) > drainGrace || o.isSilentLocked(now) {
 			break
@@ -40,7 +38,7 @@ func (o *outgoing) drain(ctx context.Context) (target uint64) {
 		o.mu.Unlock()
 		select {
 		case <-progress:
-		case <-ticker.C:
+		case <-time.After(maintenanceInterval / 2):
 		case <-ctx.Done():
 		}
 		o.mu.Lock()
@@ -52,9 +50,9 @@ func (o *outgoing) isSilentLocked(now time.Time) bool {
 	for _, f := range o.feeds {
 		limit := drainSilence + o.ackTime(f.peer)
 		if f.isHandover {
-			limit += 2 * handoverTimeout // time to try other members
+			limit += 2*handoverTimeout + handoverTrips*o.ackTime(f.peer) // time to try other members
 		}
-		if f.peer.IsAlive && now.Sub(f.progressed) < limit {
+		if f.peer.IsAlive && !f.isDeaf && now.Sub(f.progressed) < limit {
 			return false
 		}
 	}

@@ -34,6 +34,7 @@ type feed struct {
 	peer       wiring.GossipPeer
 	next       uint64 // the position of the first entry that the member has not acknowledged
 	isRunning  bool
+	isDeaf     bool      // the member had no Broadcaster at the last attempt
 	progressed time.Time // when the member last acknowledged a batch, or the feed was started
 	rate       float64   // messages per second in the last batch
 	helped     time.Time // when another member was last asked to offer it the messages
@@ -100,6 +101,7 @@ func (o *outgoing) acknowledge(f *feed, next uint64, rate float64) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	f.next, f.progressed, f.rate = max(f.next, next), time.Now(), rate
+	f.isDeaf = false
 	o.confirmed = max(o.confirmed, next)
 	o.progress.Notify()
 }
@@ -108,7 +110,7 @@ func (o *outgoing) acknowledge(f *feed, next uint64, rate float64) {
 func (o *outgoing) skip(f *feed) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	f.next, f.progressed = o.log.end(), time.Now()
+	f.next, f.isDeaf = o.log.end(), true
 	o.confirmed = max(o.confirmed, o.neededLocked())
 	o.progress.Notify()
 }
@@ -157,6 +159,9 @@ func (o *outgoing) sendBatch(ctx context.Context, f *feed, work backlog) (count 
 		return count, o.port.Write(ctx, work.peer.Name, batch)
 	}
 	batch, count := encodeBatch(work.header, f.seal, work.entries, f.batchLimit, time.Now())
-	_, err = o.port.Call(ctx, work.peer.Name, batch)
+	reply, err := o.port.Call(ctx, work.peer.Name, batch)
+	if f.isHandover && len(reply) > 0 {
+		return count, errOnlyCarrier
+	}
 	return count, err
 }

@@ -2,32 +2,36 @@ package broadcast
 
 import (
 	"context"
-	"maps"
+	"errors"
 	"time"
 
 	"github.com/parley-mesh/parley/internal/await"
-	"github.com/parley-mesh/parley/internal/wiring"
 )
 
 // A leaf or an observer hands its messages over to one member, which becomes their carrier. That member acknowledges a
 // batch once a second member has it, so that an acknowledged message survives the crash of either. Until then, the
-// sender keeps the batch, and may try another member.
+// sender keeps the batch, and tries other members.
 
 const (
 	handoverFeed = 0 // the key of the handover feed in outgoing.feeds; no instance has this ID
 
-	// A handover may take handoverTimeout plus ackTime. That doubles with each timeout, up to maxHandoverTimeout.
-	handoverTimeout    = time.Second
+	// A handover may take handoverTimeout, plus handoverTrips times ackTime for the dial and the carrier's own send. The
+	// first part doubles with each timeout, up to maxHandoverTimeout.
+	handoverTimeout    = 2 * time.Second
+	handoverTrips      = 4
 	maxHandoverTimeout = 30 * time.Second
 )
 
-var errNotCarrier = malformed("the node is no member, so it cannot carry broadcasts")
+var (
+	errNotCarrier  = malformed("the node is no member, so it cannot carry broadcasts")
+	errOnlyCarrier = errors.New("the carrier has the messages, but reaches no other member")
+)
 
 // handOver sends the first entries of a backlog to their carrier, and returns their number. If that fails, it chooses
 // another carrier.
 func (o *outgoing) handOver(f *feed, work backlog) (count int, err error) {
 	timeout := await.Backoff{Min: handoverTimeout, Max: maxHandoverTimeout}.After(f.timeouts)
-	ctx, cancel := context.WithTimeout(o.ctx, timeout+o.ackTime(work.peer))
+	ctx, cancel := context.WithTimeout(o.ctx, timeout+handoverTrips*o.ackTime(work.peer))
 	defer cancel()
 	// An outdated member ignores the token, but carries the unsettled messages of a carrier that it does not know.
 	work.header.token, work.header.carrier, work.header.settled = handoverToken, ^o.b.inst, 0
@@ -38,10 +42,13 @@ func (o *outgoing) handOver(f *feed, work backlog) (count int, err error) {
 	} else if time.Since(start) < handoverTimeout/2 {
 		f.timeouts = 0
 	}
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	o.carriers.noteResult(work.peer, err)
+	if errors.Is(err, errOnlyCarrier) {
+		o.confirmed = max(o.confirmed, work.header.first+uint64(count))
+	}
 	if err != nil {
-		o.mu.Lock()
-		defer o.mu.Unlock()
-		o.carriers.noteFailure(work.peer)
 		o.peers = nil // makes the update choose again
 		o.updateFeedsLocked()
 	}
@@ -49,19 +56,19 @@ func (o *outgoing) handOver(f *feed, work backlog) (count int, err error) {
 }
 
 // takeOver carries the messages of a handover, and waits until their sender may send more.
-func (b *Broadcaster) takeOver(ctx context.Context, in *intake) error {
+func (b *Broadcaster) takeOver(ctx context.Context, in *intake) (reply []byte, err error) {
 	if !b.port.Peers().IsCarrier {
-		return errNotCarrier
+		return nil, errNotCarrier
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(b.outgoing.ctx, cancel)()
 	paced := time.Now().Add(b.port.PaceCarried(len(in.fresh)))
-	if !b.outgoing.awaitConfirmed(ctx, b.carry(in)) {
-		return errNotBegun
+	if !b.outgoing.awaitSecondMember(ctx, b.carry(in)) {
+		return []byte{1}, nil
 	}
 	await.Sleep(ctx, time.Until(paced))
-	return nil
+	return nil, nil
 }
 
 // carry adds the new messages of in to the outgoing log, and returns the position that follows them.
@@ -71,54 +78,26 @@ func (b *Broadcaster) carry(in *intake) (end uint64) {
 	return b.outgoing.add(in.fresh...)
 }
 
-// awaitConfirmed waits until some member has the entries before position, or no live member is left to send them to. It
-// returns false if ctx is done first, or this node stops.
-func (o *outgoing) awaitConfirmed(ctx context.Context, position uint64) bool {
+// awaitSecondMember waits until some member has the entries before position, or no live member takes broadcasts. It
+// returns false if all members are silent, ctx is done, or this node stops.
+func (o *outgoing) awaitSecondMember(ctx context.Context, position uint64) bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	isDone := func() bool { return o.confirmed >= position || o.fastestLocked() == nil }
-	return o.progress.Await(&o.mu, ctx.Done(), nil, isDone) && o.peers.IsCarrier
+	o.progress.Await(&o.mu, ctx.Done(), nil, func() bool { return isDone() || o.isSilentLocked(time.Now()) })
+	return isDone() && o.peers.IsCarrier
 }
 
-// A rotation chooses a live member to call. It prefers members whose last call did not fail, then those that are not
-// outdated, then its last choice, and then the homes of this node. It is not safe for concurrent use.
-type rotation struct {
-	last   uint64
-	failed map[uint64]bool
-}
-
-// pick returns the zero value if no member is alive.
-func (r *rotation) pick(peers *wiring.GossipPeers) (best wiring.GossipPeer) {
-	maps.DeleteFunc(r.failed, func(instance uint64, _ bool) bool { return !peers.ByInstance[instance].IsAlive })
-	bestRank := -1
-	for _, peer := range peers.ByInstance { // in random order
-		rank := 0
-		for _, isGood := range []bool{!r.failed[peer.Instance], !peer.IsOutdated, peer.Instance == r.last, peer.IsHome} {
-			rank *= 2
-			if isGood {
-				rank++
-			}
-		}
-		if peer.IsAlive && rank > bestRank {
-			best, bestRank = peer, rank
-		}
+// expiredReport describes this node's own messages that expired before a member had them. Members cannot fetch from a
+// leaf, so they would otherwise learn of that loss only from a later message.
+func (o *outgoing) expiredReport() report {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if o.expired.number == 0 {
+		return report{}
 	}
-	if r.failed[best.Instance] || best.IsOutdated {
-		clear(r.failed) // all have been tried
+	return report{
+		Name: o.b.self, Instance: o.b.inst, Highest: o.expired.number, Latest: uint64(o.expired.at.UnixNano()),
+		Old: o.expired.number, OldAge: time.Since(o.expired.at),
 	}
-	r.last = best.Instance
-	return best
-}
-
-// prefer makes the member with the given instance the next choice, if it is alive.
-func (r *rotation) prefer(instance uint64) {
-	r.last = instance
-	delete(r.failed, instance)
-}
-
-func (r *rotation) noteFailure(peer wiring.GossipPeer) {
-	if r.failed == nil {
-		r.failed = make(map[uint64]bool)
-	}
-	r.failed[peer.Instance], r.last = true, 0
 }

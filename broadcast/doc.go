@@ -57,8 +57,8 @@
 // passed to To. After a sender restarts, a node drops late reliable messages from the old instance once it has received
 // one from the new instance.
 //
-// The queues together hold 16,384 messages and 8 MiB, or four messages of the maximum size if that is larger. When
-// they are full, the longest queue gives way:
+// The queues of each kind hold 16,384 messages and 8 MiB, or four messages of the maximum size if that is larger.
+// When they are full, the longest queue gives way:
 //
 //   - Best-effort messages are dropped, counted, and reported to [Config.OnLagged].
 //   - Up to 256 reliable messages wait for space, and any more are rejected as busy.

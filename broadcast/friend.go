@@ -17,14 +17,15 @@ type broadcasterAPI struct{ b *Broadcaster }
 
 type broadcasterFriend = friend.Field[broadcasterAPI]
 
-// AwaitCarrier waits until a member has acknowledged the best-effort messages that were accepted so far. It returns
-// false if ctx is done first, or no member responds for a few seconds.
+// AwaitCarrier waits until a member has the best-effort messages that were accepted so far. It returns false if ctx is
+// done first, or a message has expired.
 func (a broadcasterAPI) AwaitCarrier(ctx context.Context) bool {
 	o := a.b.outgoing
-	target := o.drain(ctx)
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	return o.confirmed >= target
+	target := o.log.end()
+	isSettled := o.progress.Await(&o.mu, ctx.Done(), a.b.ctx.Done(), func() bool { return o.confirmed >= target })
+	return isSettled && o.expired.number == 0
 }
 
 // Audience returns the nodes that a query addresses: the members of group, or all members, including this node, if

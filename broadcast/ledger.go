@@ -71,12 +71,10 @@ func (l *ledger) add(m *arrival) (_ logEntry, isNew bool) {
 		await.Signal(l.gaps)
 	}
 	entry := logEntry{payload: m.payload, seal: m.seal, envelope: m.text, born: m.born, account: a, number: m.number}
-	switch {
-	case !isNew || a.isOutdated:
-	case isMember:
+	if isNew && isMember && !a.isOutdated {
 		l.log.add(entry, now)
 		l.trimLocked(now)
-	default:
+	} else if isNew {
 		a.noteGone(milestone{m.number, m.born})
 	}
 	return entry, isNew
@@ -125,19 +123,20 @@ func (l *ledger) sharedLocked() []*account {
 }
 
 // digest summarizes the highest number of each sender. It omits the number while a feed is delivering, so that nodes
-// agree although messages are in transit.
-func (l *ledger) digest() (sum uint64) {
+// agree although messages are in transit. It then has the bit wiring.InexactDigest.
+func (l *ledger) digest() uint64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	now := time.Now()
+	var sum, inexact uint64
 	for _, a := range l.sharedLocked() {
-		weight := a.instance | 1 // random
-		sum += weight
-		if !a.isFed(now) {
-			sum += weight * a.highest
+		if a.isFed(now) {
+			sum, inexact = sum+a.hash(0), wiring.InexactDigest
+		} else {
+			sum += a.hash(a.highest)
 		}
 	}
-	return sum
+	return sum<<1 | inexact
 }
 
 // gapState reports whether any account has a gap, and whether any needs a repair.
@@ -160,7 +159,8 @@ func (l *ledger) closeGaps(patience time.Duration) map[string]int {
 	now := time.Now()
 	missed := make(map[string]int)
 	for _, a := range l.accounts {
-		if a.hasGap() && now.Sub(a.stuck) >= patience {
+		waited := now.Sub(a.stuck)
+		if a.hasGap() && waited >= patience && (!a.hasUnknownStart() || waited >= maxGapPatience) {
 			a.giveUp(a.due, now)
 		}
 		if a.missed > 0 {

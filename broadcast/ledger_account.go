@@ -27,6 +27,9 @@ type sender struct {
 	isOutdated bool
 }
 
+// hash combines the sender with a number. It needs no more mixing, because instances are random.
+func (s sender) hash(number uint64) uint64 { return (s.instance | 1) * (number + 1) }
+
 // A span is a range of numbers, with both ends included.
 type span [2]uint64
 
@@ -55,15 +58,14 @@ type account struct {
 	latest uint64    // the same, including messages that only other nodes have reported
 	heard  time.Time // when a new message last arrived
 	fed    time.Time // when a feed last brought a message
-	gone   milestone // the newest message that is no longer in this node's log
+	gone   milestone // the newest message with a known age that is not in this node's log
 
 	stuck  time.Time // since when floor has been below highest without advancing
 	due    uint64    // the value of highest at that time
 	gaveUp time.Time // when floor was last raised past messages that had not arrived
 	missed uint64    // messages that were given up, and not yet reported
 
-	// isAnchored means that the gap above floor is one that this node missed. Until then, those messages may have been
-	// sent before it started.
+	// isAnchored means that this node has received the sender's first message, or a report on the sender.
 	isAnchored bool
 
 	// isDisputed means that another node has reported a number that the sender had not used. Reports are then ignored.
@@ -71,6 +73,9 @@ type account struct {
 }
 
 func (a *account) hasGap() bool { return a.floor < a.highest }
+
+// hasUnknownStart reports whether the first gap may consist of messages from before this node started.
+func (a *account) hasUnknownStart() bool { return a.floor == 0 && !a.isAnchored }
 
 func (a *account) isFed(now time.Time) bool { return now.Sub(a.fed) < fedTime }
 
@@ -162,14 +167,12 @@ func (a *account) raiseFloor(number uint64, now time.Time) (absent uint64) {
 
 // giveUp stops waiting for the messages up to number. Those that have not arrived count as missed.
 func (a *account) giveUp(number uint64, now time.Time) {
-	if !a.isAnchored && len(a.spans) > 0 {
+	if a.hasUnknownStart() && len(a.spans) > 0 {
 		a.raiseFloor(a.spans[0][0], now)
-		a.noteGone(milestone{a.floor, now})
 	}
-	a.isAnchored = true
-	if absent := a.raiseFloor(number, now); absent > 0 && !a.isOutdated {
+	absent := a.raiseFloor(number, now)
+	if !a.isOutdated {
 		a.missed += absent
-		a.noteGone(milestone{number, now})
 	}
 }
 

@@ -90,6 +90,7 @@ func TestMessagesFromBeforeOpenAreNotMissed(t *testing.T) {
 			time.Sleep(time.Minute)
 			l.add(arrivalOf(7, 101, time.Now()))
 			l.merge(c.reports)
+			time.Sleep(maxGapPatience)
 			if missed := l.closeGaps(0)["x"]; missed != c.want {
 				t.Errorf("%s: got %d missed messages, want %d", name, missed, c.want)
 			}

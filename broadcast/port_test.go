@@ -122,8 +122,8 @@ func (f *fakeNode) post(payload []byte) {
 // offerTo makes another node compare digests with f.
 func (f *fakeNode) offerTo(to *fakeNode) {
 	ours, theirs := f.snapshot().consumer, to.snapshot().consumer
-	if _, ok := f.reach(to.name); ok && ours != nil && theirs != nil && ours.Digest() != theirs.Digest() {
-		theirs.Differs(f.instance)
+	if _, ok := f.reach(to.name); ok && ours != nil && theirs != nil {
+		theirs.Compare(f.instance, ours.Digest())
 	}
 }
 

@@ -40,6 +40,13 @@ type repairs struct {
 	source   atomic.Uint64 // the instance of the member to ask, or 0 for any
 }
 
+// compare implements wiring.GossipConsumer.Compare. A leaf gets too few digests to wait for an exact one.
+func (b *Broadcaster) compare(member, digest uint64) {
+	if digest != b.ledger.digest() || digest&wiring.InexactDigest != 0 && !b.port.Peers().IsCarrier {
+		b.repairs.request(member)
+	}
+}
+
 func (r *repairs) request(source uint64) {
 	r.source.Store(source)
 	r.isWanted.Store(true)
@@ -48,14 +55,14 @@ func (r *repairs) request(source uint64) {
 
 // repair fetches missing messages until the Broadcaster is closed.
 func (b *Broadcaster) repair() {
-	var sources rotation
+	sources := newRotation()
 	pause := await.Backoff{Min: minRepairPause, Max: maxRepairPause}
 	for b.ctx.Err() == nil {
 		hasGap, needsRepair := b.ledger.gapState()
 		switch {
 		case b.repairs.isWanted.Swap(false) || needsRepair:
 			sources.prefer(b.repairs.source.Swap(0))
-			if b.repairOnce(&sources) {
+			if b.repairOnce(sources) {
 				pause.Reset()
 			}
 		case !hasGap:
@@ -87,34 +94,42 @@ func (b *Broadcaster) awaitRepair() time.Duration {
 func (b *Broadcaster) repairOnce(sources *rotation) (isUseful bool) {
 	peers := b.port.Peers()
 	patience := maxGapPatience
+	var f fetched
 	switch source := sources.pick(peers); {
-	case b.handler == nil && !peers.IsCarrier, source.IsOutdated:
-		// This node has no use for the messages, or no member can supply them.
 	case !source.IsAlive:
 		b.repairs.isWanted.Store(true) // an offer can arrive before the member list
-	default:
-		f, err := b.fetch(source)
+	case !source.IsOutdated:
+		var err error
+		f, err = b.fetch(source)
+		sources.noteResult(source, err)
 		if err == nil {
 			patience = gapPatience
 		} else {
 			b.log.Debug("cannot fetch best-effort broadcasts", slog.String("peer", source.Name), slog.Any("err", err))
-			sources.noteFailure(source)
-			b.repairs.isWanted.CompareAndSwap(false, !errors.Is(err, wiring.ErrNoConsumer))
 		}
-		if f.hasOrphans && peers.IsCarrier {
-			b.spread(peers)
+		// A leaf whose homes forward no broadcasts has to keep asking.
+		needsMore := err != nil || !peers.IsCarrier && !sources.hasBroadcaster(peers, true)
+		b.repairs.isWanted.CompareAndSwap(false, needsMore && sources.hasBroadcaster(peers, false))
+		if hasGap, _ := b.ledger.gapState(); hasGap && !f.hasMessages {
+			sources.avoid(source)
 		}
-		isUseful = f.isUseful
 	}
-	for name, count := range b.ledger.closeGaps(patience) {
-		b.port.OfferToLeaves() // they have missed the same
+	if f.hasOrphans && peers.IsCarrier {
+		b.spread(peers)
+	}
+	missed := b.ledger.closeGaps(patience)
+	if f.hasNumbers || len(missed) > 0 {
+		b.port.OfferToLeaves()
+	}
+	for name, count := range missed {
 		if b.handler != nil && name != b.self {
 			b.noteMissed(name, count, errLost)
 		}
 	}
-	return isUseful
+	return f.hasMessages || f.hasNumbers
 }
 
+// spread offers what this node knows to a few members.
 func (b *Broadcaster) spread(peers *wiring.GossipPeers) {
 	left := spreadCount
 	for _, peer := range peers.ByInstance { // in random order

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/wiring"
 )
 
@@ -25,12 +26,23 @@ const (
 
 	// fetchMargin is added to the age of the Broadcaster in a request, for the time that the request is in transit.
 	fetchMargin = time.Second
+
+	// settleTime is how long after a sender's latest message all nodes normally agree on it.
+	settleTime = 10 * time.Second
 )
 
 type fetchRequest struct {
 	MaxAge   time.Duration `json:"max_age"`  // older messages are not wanted
 	Position uint64        `json:"position"` // where to continue in the member's log
 	Held     []held        `json:"held"`
+
+	// Settled summarizes the senders whose latest message precedes the sequence number Since. If the member agrees, it
+	// omits their reports.
+	Since   uint64 `json:"since"`
+	Settled uint64 `json:"settled"`
+
+	// Expired reports on the caller's own messages that expired before any member had them.
+	Expired report `json:"expired,omitzero"`
 }
 
 // held lists the messages of a sender that are not wanted.
@@ -59,8 +71,9 @@ type report struct {
 
 // fetched describes what a fetch has brought.
 type fetched struct {
-	isUseful   bool // a message or a number that this node did not know
-	hasOrphans bool // a message whose sender is not a live member
+	hasMessages bool
+	hasNumbers  bool // of messages that the member knows of, but does not have
+	hasOrphans  bool // a message whose sender is not a live member
 }
 
 // fetch receives the messages that source has and this node lacks. It gives up after maxGapPatience, so that a log that
@@ -77,7 +90,8 @@ func (b *Broadcaster) fetch(source wiring.GossipPeer) (f fetched, err error) {
 		b.count(&b.stats.CaughtUp, len(in.fresh)-in.skipped)
 		members := b.port.Peers().ByInstance
 		f.hasOrphans = f.hasOrphans || slices.ContainsFunc(in.fresh, func(e logEntry) bool { return !members[e.account.instance].IsAlive })
-		f.isUseful = b.ledger.merge(reply.Reports) || len(in.fresh) > 0 || f.isUseful
+		f.hasMessages = f.hasMessages || len(in.fresh) > 0
+		f.hasNumbers = b.ledger.merge(reply.Reports)
 		if err != nil || reply.Position == 0 {
 			return f, err
 		}
@@ -86,7 +100,11 @@ func (b *Broadcaster) fetch(source wiring.GossipPeer) (f fetched, err error) {
 }
 
 func (b *Broadcaster) fetchPage(ctx context.Context, source wiring.GossipPeer, position uint64) (reply fetchReply, batch []byte, err error) {
-	request, err := json.Marshal(fetchRequest{MaxAge: time.Since(b.opened) + fetchMargin, Position: position, Held: b.ledger.held()})
+	since := uint64(time.Now().Add(-settleTime).UnixNano())
+	request, err := json.Marshal(fetchRequest{
+		MaxAge: time.Since(b.opened) + fetchMargin, Position: position, Held: b.ledger.held(),
+		Since: since, Settled: b.ledger.settled(since), Expired: b.outgoing.expiredReport(),
+	})
 	if err != nil {
 		return reply, nil, err
 	}
@@ -100,7 +118,7 @@ func (b *Broadcaster) fetchPage(ctx context.Context, source wiring.GossipPeer, p
 	return reply, batch, json.Unmarshal(encoded, &reply)
 }
 
-func (b *Broadcaster) answerFetch(encoded []byte) ([]byte, error) {
+func (b *Broadcaster) answerFetch(from string, encoded []byte) ([]byte, error) {
 	if len(encoded) > maxFetchSize {
 		return nil, malformed("%v", &codec.LimitError{What: "request", Size: len(encoded), Limit: maxFetchSize})
 	}
@@ -108,12 +126,18 @@ func (b *Broadcaster) answerFetch(encoded []byte) ([]byte, error) {
 	if err := json.Unmarshal(encoded[1:], &request); err != nil {
 		return nil, malformed("request for broadcasts rejected: %v", err)
 	}
+	if request.Expired.Name == from && b.ledger.merge([]report{request.Expired}) {
+		b.spread(b.port.Peers())
+	}
 	now := time.Now()
 	var reply fetchReply
 	var entries []logEntry
 	entries, reply.Position = b.ledger.page(request, now)
 	if reply.Position == 0 {
-		reply.Reports = b.ledger.reports(request.MaxAge, now)
+		if b.ledger.settled(request.Since) != request.Settled {
+			request.Since = 0
+		}
+		reply.Reports = b.ledger.reports(request.MaxAge, request.Since, now)
 	}
 	encoded, err := json.Marshal(reply)
 	if err != nil || len(entries) == 0 {
@@ -167,8 +191,21 @@ func (l *ledger) page(request fetchRequest, now time.Time) (page []logEntry, nex
 	return page, 0
 }
 
-// reports describes the senders to a node that wants no message older than maxAge.
-func (l *ledger) reports(maxAge time.Duration, now time.Time) (all []report) {
+// settled returns the value of fetchRequest.Settled.
+func (l *ledger) settled(since uint64) (sum uint64) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for _, a := range l.sharedLocked() {
+		if a.latest < since {
+			sum += a.hash(a.floor)
+		}
+	}
+	return sum
+}
+
+// reports describes the senders with a message since a sequence number, to a node that wants no message older than
+// maxAge.
+func (l *ledger) reports(maxAge time.Duration, since uint64, now time.Time) (all []report) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	unwanted := make(map[*account]milestone)
@@ -182,7 +219,7 @@ func (l *ledger) reports(maxAge time.Duration, now time.Time) (all []report) {
 		if !ok {
 			old = a.gone
 		}
-		if ok || a.isAnchored {
+		if a.latest >= since && (old.number > 0 || a.isAnchored) {
 			all = append(all, report{a.name, a.instance, a.highest, a.latest, old.number, now.Sub(old.at)})
 		}
 	}
@@ -206,14 +243,14 @@ func (l *ledger) merge(reports []report) (isNews bool) {
 		a.latest = max(a.latest, r.Latest)
 		a.noteHighest(r.Highest, now)
 		old := milestone{r.Old, now.Add(-r.OldAge)}
-		predatesOpen := old.at.Before(l.opened)
-		if predatesOpen && old.number > a.floor {
+		if old.at.Before(l.opened) && old.number > a.floor {
 			a.raiseFloor(old.number, now)
 		}
-		if old.number <= a.floor {
-			a.noteGone(old)
-		}
+		a.noteGone(old)
 		a.isAnchored = true
+		if a.needsRepair(now) {
+			await.Signal(l.gaps)
+		}
 	}
 	return isNews
 }

@@ -66,7 +66,7 @@ func TestHandoverIsAcknowledgedOnceASecondMemberHasIt(t *testing.T) {
 		if pending := len(leaf.outgoingLog().entries); pending != 1 || nodes[0].handled()+nodes[1].handled() != 1 {
 			t.Fatalf("the leaf keeps %d messages, want 1, which one member has", pending)
 		}
-		time.Sleep(2 * handoverTimeout)
+		time.Sleep(handoverTimeout)
 		if nodes[0].handled()+nodes[1].handled() != 2 {
 			t.Error("the leaf has not tried the other member")
 		}

@@ -48,6 +48,7 @@ func (n *Node) runHeld() {
 			n.count(&n.stats.GossipDropped)
 		}
 	}
+	n.port.OfferToLeaves() // in case the buffer was full
 }
 
 func (h *heldGossip) take() []func() {

@@ -25,8 +25,8 @@ func (p *gossipPort) compare(r *roster.Record, digest uint64) {
 }
 
 func (p *gossipPort) compareOffer(offer wire.Offer) {
-	if c := p.consumer.Load(); c != nil && offer.Digest != 0 && offer.Digest != c.Digest() {
-		c.Differs(offer.From)
+	if c := p.consumer.Load(); c != nil && offer.Digest != 0 && !p.node.settings.Observer {
+		c.Compare(offer.From, offer.Digest)
 	}
 }
 
@@ -34,6 +34,9 @@ func (p *gossipPort) compareOffer(offer wire.Offer) {
 func (p *gossipPort) offerFor(r *roster.Record) []byte {
 	n := p.node
 	digest := p.digest()
+	if r.Leaf && p.consumer.Load() == nil {
+		digest = wiring.InexactDigest // makes the leaf find out that this home forwards no broadcasts
+	}
 	if digest == 0 || r.Observer || isOutdated(r) || n.settings.Observer || n.isLeaf() {
 		return nil
 	}

@@ -21,7 +21,7 @@ type mailbag struct {
 	mu       sync.Mutex
 	payloads []string
 
-	digest, differs atomic.Uint64 // differs is the latest argument of Differs, plus 1
+	digest, differs atomic.Uint64 // differs is the latest member with another digest, plus 1
 }
 
 func (b *mailbag) receive(p []byte, _ bool) {
@@ -40,7 +40,11 @@ func (b *mailbag) got() []string {
 func (b *mailbag) consumer() wiring.GossipConsumer {
 	return wiring.GossipConsumer{
 		Receive: b.receive, Digest: b.digest.Load, Drain: func(context.Context) {},
-		Differs: func(instance uint64) { b.differs.Store(instance + 1) },
+		Compare: func(member, digest uint64) {
+			if digest != b.digest.Load() {
+				b.differs.Store(member + 1)
+			}
+		},
 		Answer: func(ctx context.Context, _ string, request []byte) ([]byte, error) {
 			b.receive(request, false)
 			switch string(request) {

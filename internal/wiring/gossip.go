@@ -20,13 +20,16 @@ type GossipConsumer struct {
 	// Digest summarizes the broadcasts that the node knows of. It is 0 if there are none. It must not block.
 	Digest func() uint64
 
-	// Differs reports that this node may lack broadcasts which a member has. instance is 0 if the member is unknown. It
-	// must not block.
-	Differs func(instance uint64)
+	// Compare passes the digest of a member, whose instance is 0 if it is unknown. It must not block.
+	Compare func(member, digest uint64)
 
 	// Drain waits for the delivery of pending messages. The node calls it before it leaves.
 	Drain func(ctx context.Context)
 }
+
+// InexactDigest is the bit of a digest which means that an equal one does not rule out missing broadcasts. The node passes
+// this value to Compare if it knows that it may lack broadcasts.
+const InexactDigest = 1
 
 // GossipPort is what a *cluster.Node offers to its GossipConsumer. All of its traffic uses the gossip port.
 type GossipPort interface {

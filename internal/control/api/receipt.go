@@ -11,7 +11,7 @@ import (
 
 type Receipt struct {
 	ID       string             `json:"id,omitempty"`      // set for a reliable broadcast
-	Reliable bool               `json:"reliable"`          // if false, the message was gossiped and only Members is set
+	Reliable bool               `json:"reliable"`          // if false, the message was best-effort, and only Members is set
 	Members  int                `json:"members"`           // other nodes that were alive
 	Handled  []string           `json:"handled,omitempty"` // nodes whose handler returned nil
 	Written  []string           `json:"written,omitempty"` // nodes without a mailbox, which do not acknowledge

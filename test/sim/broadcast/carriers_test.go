@@ -72,6 +72,30 @@ func TestLeafIsRefusedWhileItsCarrierCannotKeepUp(t *testing.T) {
 	})
 }
 
+func TestMemberWithoutABroadcasterDoesNotSlowALeaf(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		w.members(1)
+		leaf := w.leaf("leaf")
+		w.open("bare", false, nil)
+		w.offer(500, 4*time.Second, leaf)
+		w.wantNoRefusal()
+		w.wantDelivered(2*time.Second, "node0")
+	})
+}
+
+func TestLeafWhoseHomesHaveNoBroadcasterFetchesItsMessages(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		w.open("bare0", false, nil)
+		w.open("bare1", true, nil)
+		w.leaf("leaf")
+		sender := w.start("sender", takesNoLeaves)
+		w.Converge()
+		time.Sleep(settleTime)
+		w.offer(2, 10*time.Second, sender)
+		w.wantDelivered(5*time.Second, "leaf")
+	})
+}
+
 func TestProgramsWithoutUnicastSendAThousandPerSecond(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		var all []string

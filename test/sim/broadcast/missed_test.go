@@ -49,7 +49,7 @@ func TestAbsentNodeCatchesUpOrCountsWhatItMissed(t *testing.T) {
 func TestLeafLearnsWhatItsHomeMissed(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		nodes := w.members(1)
-		nodes = append(nodes, w.leaf("leaf"), w.start("sender", func(cfg *parley.Config) { cfg.Cluster.MaxLeaves = -1 }))
+		nodes = append(nodes, w.leaf("leaf"), w.start("sender", takesNoLeaves))
 		w.Converge()
 		w.Cut("sender")
 		w.burst(nodes[2], 10)
@@ -60,6 +60,29 @@ func TestLeafLearnsWhatItsHomeMissed(t *testing.T) {
 			t.Errorf("%d messages are missing, want 10 at the home and 10 at the leaf", missing)
 		}
 	})
+}
+
+func TestMembersCountWhatExpiredOnAnOfflineLeaf(t *testing.T) {
+	for _, c := range []struct{ before, after int }{{0, 0}, {1, 0}, {0, 1}} {
+		t.Run(fmt.Sprintf("%+v", c), func(t *testing.T) {
+			simulate(t, func(t *testing.T, w *world) {
+				nodes := w.members(3)
+				leaf := w.leaf("leaf")
+				w.burst(leaf, c.before)
+				time.Sleep(time.Second)
+				w.Cut("leaf")
+				w.burst(leaf, 50)
+				time.Sleep(longOutage)
+				w.Heal()
+				w.Converge()
+				w.burst(leaf, c.after)
+				time.Sleep(time.Minute)
+				if missing := w.wantCounted(nodes...); missing != 3*50 {
+					t.Errorf("%d deliveries are missing, want 150", missing)
+				}
+			})
+		})
+	}
 }
 
 func TestSlowLeafCountsWhatItMissed(t *testing.T) {

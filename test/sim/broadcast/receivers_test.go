@@ -96,7 +96,7 @@ func TestNodesWithOtherComponentsReceiveHeavyTraffic(t *testing.T) {
 func TestHomeWithACustomGossipForwardsToItsLeaves(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		w.open("home", true, func(n *cluster.Node) broadcast.Gossip { return customGossip{n, n.Identity()} })
-		sender := w.start("sender", func(cfg *parley.Config) { cfg.Cluster.MaxLeaves = -1 })
+		sender := w.start("sender", takesNoLeaves)
 		w.leaf("leaf")
 		w.offer(2, 5*time.Second, sender)
 		w.wantDelivered(time.Second, "home", "leaf")
