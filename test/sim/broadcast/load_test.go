@@ -59,16 +59,12 @@ func TestEveryMemberGetsEveryMessage(t *testing.T) {
 	}
 }
 
+// test/sim/scale does the same among 1,000 members.
 func TestLargeClustersCarryAHundredPerSecond(t *testing.T) {
 	testwait.LongOnly(t)
 	for _, size := range []int{102, 300} {
 		t.Run(fmt.Sprint(size, " members"), func(t *testing.T) { testLargeCluster(t, size) })
 	}
-}
-
-func TestThousandMembers(t *testing.T) {
-	testwait.LongOnly(t)
-	testLargeCluster(t, 1000)
 }
 
 func testLargeCluster(t *testing.T, size int) {

@@ -36,6 +36,7 @@ var rows = []struct{ key, title string }{
 	{"restart", "a tenth restarts in a minute: longest absence from a list"},
 	{"cut", "cut in halves for two minutes, until healed"},
 	{"broadcast", "reliable broadcast of 1 KiB (p99)"},
+	{"best-effort", "100 best-effort broadcasts per second (p99)"},
 	{"state", "a key of a shared map changes, until a node has it (p99)"},
 	{"state cut", "halves of that map agree, after their members do"},
 	{"state idle", "idle map: a node's traffic"},

@@ -3,6 +3,8 @@
 package scale
 
 import (
+	"context"
+	"encoding/binary"
 	"fmt"
 	"net/netip"
 	"runtime"
@@ -11,6 +13,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/parley-mesh/parley/broadcast"
 	"github.com/parley-mesh/parley/internal/testutil/simnet"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
@@ -29,6 +32,7 @@ var scenarios = []struct {
 	{"idle", (*world).idle, false},
 	{"change", (*world).change, false},
 	{"broadcast", (*world).broadcast, false},
+	{"best-effort", (*world).bestEffort, true},
 	{"state", (*world).shareState, false},
 	{"starve", (*world).starve, true},
 	{"restart", (*world).restart, true},
@@ -132,6 +136,43 @@ func (w *world) broadcast() {
 		took = append(took, time.Since(began))
 	}
 	w.cells["broadcast"] = fmt.Sprintf("%d ms", p99(took).Milliseconds())
+}
+
+// bestEffort sends a hundred messages of 100 bytes per second from one node, for three seconds. Each body starts with
+// the time of its sending.
+func (w *world) bestEffort() {
+	const count = 300
+	n, ok := w.slots[1].node.(parleyNode)
+	if !ok {
+		return
+	}
+	for range count {
+		body := make([]byte, 100)
+		binary.BigEndian.PutUint64(body, uint64(time.Now().UnixNano()))
+		if err := n.Broadcast.BestEffort("news", body); err != nil {
+			w.t.Fatal(err)
+		}
+		time.Sleep(10 * time.Millisecond)
+	}
+	time.Sleep(time.Second)
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if want := count * (len(w.slots) - 1); len(w.broadcasts) != want {
+		w.t.Fatalf("got %d deliveries, want %d", len(w.broadcasts), want)
+	}
+	slowest := p99(w.broadcasts)
+	if slowest > 50*time.Millisecond {
+		w.t.Errorf("the p99 latency is %v, want at most 50 ms", slowest)
+	}
+	w.cells["best-effort"] = fmt.Sprintf("%.1f ms", slowest.Seconds()*1000)
+}
+
+func (w *world) handleBroadcast(_ context.Context, m broadcast.Message) error {
+	if !m.Reliable {
+		sent := time.Unix(0, int64(binary.BigEndian.Uint64(m.Body)))
+		w.locked(func() { w.broadcasts = append(w.broadcasts, time.Since(sent)) })
+	}
+	return nil
 }
 
 // starve lets a tenth of the nodes run for only 10 ms after each stall of up to 5 s, for a minute.

@@ -31,6 +31,7 @@ type world struct {
 // A tally holds the observations of one scenario, with one sample per pair of observer and member.
 type tally struct {
 	changes, deaths []time.Duration // delay until the observer learned of the event
+	broadcasts      []time.Duration // latency of each delivery of a best-effort broadcast
 	missing         time.Duration   // longest time that a live member was not listed
 	wronglyFailed   int
 }
