@@ -29,8 +29,8 @@ func bodies(n *harness.Node, topic string) (s []string) {
 	return s
 }
 
-// When Reliable returns, the receipt lists the members that handled the message, and separately those without a
-// mailbox, which cannot acknowledge it.
+// When Reliable returns, the receipt lists the members that handled the message, including those without a
+// mailbox.
 func TestReliableBroadcast(t *testing.T) {
 	harness.Simulate(t, func(t *testing.T) {
 		nodes := harness.Start(t, 4, harness.Options{NoMailbox: func(node string) bool { return node == "node4" }})
@@ -38,18 +38,14 @@ func TestReliableBroadcast(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if want := []string{"node2", "node3"}; !slices.Equal(receipt.Handled, want) {
+		if want := []string{"node2", "node3", "node4"}; !slices.Equal(receipt.Handled, want) {
 			t.Errorf("handled by %v, want %v", receipt.Handled, want)
 		}
-		if want := []string{"node4"}; !slices.Equal(receipt.Written, want) {
-			t.Errorf("written to %v, want %v", receipt.Written, want)
-		}
-		for _, n := range nodes[1:3] { // no waiting is needed
+		for _, n := range nodes[1:] { // no waiting is needed
 			if got := bodies(n, "config"); !slices.Equal(got, []string{"v2"}) {
 				t.Errorf("%s got %q, want v2", n.Name, got)
 			}
 		}
-		testwait.For(t, "node4 gets what was written to it", func() bool { return len(nodes[3].Casts()) == 1 })
 		for _, n := range nodes[1:] {
 			if m := n.Casts()[0]; m.From != "node1" || !m.Reliable || m.ID != receipt.ID {
 				t.Errorf("%s got %+v, want the reliable broadcast from node1", n.Name, m)
@@ -85,8 +81,8 @@ func TestReliableBroadcastLargest(t *testing.T) {
 		}
 		body = body[:broadcast.DefaultMaxMessage]
 		receipt, err := nodes[0].Cast.Reliable(t.Context(), "blob", body)
-		if err != nil || len(receipt.Handled) != 1 || len(receipt.Written) != 1 {
-			t.Fatalf("got receipt %+v, %v; want one member handled and one written", receipt, err)
+		if err != nil || len(receipt.Handled) != 2 {
+			t.Fatalf("got receipt %+v, %v; want two members handled", receipt, err)
 		}
 		for _, n := range nodes[1:] {
 			testwait.For(t, fmt.Sprintf("%s gets it", n.Name), func() bool { return len(n.Casts()) == 1 })
@@ -179,7 +175,7 @@ func TestBestEffortBroadcast(t *testing.T) {
 	})
 }
 
-// When two halves of a cluster merge, push/pull carries each side's earlier broadcasts to the other side, where they
+// When two halves of a cluster merge, each side fetches the earlier broadcasts of the other, and they
 // spread to every node exactly once.
 func TestBestEffortAfterAPartition(t *testing.T) {
 	harness.Simulate(t, func(t *testing.T) {
@@ -218,7 +214,7 @@ func TestBestEffortAfterAPartition(t *testing.T) {
 	})
 }
 
-// Beyond the gossip budget, BestEffort returns ErrGossipBusy. Every accepted message still arrives.
+// Beyond the rate limit, BestEffort returns ErrGossipBusy. Every accepted message still arrives.
 func TestBestEffortBudget(t *testing.T) {
 	harness.Simulate(t, func(t *testing.T) {
 		nodes := harness.Start(t, 2, harness.Options{})

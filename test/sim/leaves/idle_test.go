@@ -7,7 +7,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/internal/testutil/simnet"
 )
@@ -64,18 +63,17 @@ func TestIdleMemberGetsTheBroadcastThatItMissed(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		members := w.members(3)
 		missed := members[2]
-		gossiper := w.start("observer", false, func(cfg *parley.Config) { cfg.Cluster.Observer = true })
 		time.Sleep(30 * time.Second)
 
 		// All transmissions happen between two probes, so only the broadcast digest can reveal the loss.
 		awaitProbes()
 		heal := w.net.Add(simnet.Fault{Hits: func(_, to netip.Addr) bool { return to == missed.first }, Cut: true})
-		must(t, gossiper.Broadcast.BestEffort("news", nil))
-		time.Sleep(800 * time.Millisecond)
+		must(t, members[0].Broadcast.BestEffort("news", nil))
+		must(t, members[0].Broadcast.Close()) // stops the retries
 		heal()
 		w.within(7*time.Second, "it arrives", func() bool { return missed.has("news ") })
 		if missed.Broadcast.Stats().CaughtUp != 1 {
-			t.Error("the broadcast did not arrive by a state exchange")
+			t.Error("the broadcast was not fetched")
 		}
 	})
 }
