@@ -85,29 +85,27 @@ func (takerFunc) HandleBroadcast(context.Context, Message) error { panic("not ca
 
 func (f takerFunc) TakeBroadcast(_ context.Context, m Message, done wiring.HandoffDone) { done(f(m)) }
 
-func TestMessageThatTheTakerRefusesIsReportedBeforeTheNext(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		var events []string
-		queued := make(chan struct{})
-		a := newNetwork(t).add("a", takerFunc(func(m Message) error {
-			<-queued
-			events = append(events, string(m.Body))
-			if string(m.Body) == "refused" {
-				return fmt.Errorf("%w: the listeners are behind", wiring.ErrBusy)
+// The taker has told the listeners that missed the message. OnLagged would tell them again, and all others too.
+func TestMessageThatTheTakerMissesIsCountedOnce(t *testing.T) {
+	for _, cause := range []error{wiring.ErrBusy, errRefused} {
+		synctest.Test(t, func(t *testing.T) {
+			a := newNetwork(t).add("a", takerFunc(func(m Message) error {
+				if string(m.Body) == "missed" {
+					return fmt.Errorf("%w: %w", wiring.ErrMissed, cause)
+				}
+				return nil
+			}), Config{OnLagged: func(int) { t.Errorf("OnLagged was called for %v", cause) }})
+			hint(a.all, "x", "missed")
+			hint(a.all, "x", "next")
+			if err := a.all.Flush(t.Context()); err != nil {
+				t.Error(err)
 			}
-			return nil
-		}), Config{OnLagged: func(missed int) { events = append(events, fmt.Sprint("missed ", missed)) }})
-		hint(a.all, "x", "refused")
-		hint(a.all, "x", "next")
-		close(queued)
-		synctest.Wait()
-		if want := []string{"refused", "missed 1", "next"}; !slices.Equal(events, want) {
-			t.Errorf("got %q, want %q", events, want)
-		}
-		if s := a.all.Stats(); s.Dropped != 1 || s.Handled != 1 || s.HandlerErrors != 0 {
-			t.Errorf("got stats %+v, want 1 dropped and 1 handled", s)
-		}
-	})
+			synctest.Wait()
+			if s := a.all.Stats(); s.Dropped != 1 || s.Handled != 1 || s.HandlerErrors != 0 {
+				t.Errorf("got stats %+v, want 1 dropped and 1 handled", s)
+			}
+		})
+	}
 }
 
 func TestSlowOnLaggedDoesNotKeepTheQueueFull(t *testing.T) {

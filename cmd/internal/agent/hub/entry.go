@@ -63,7 +63,7 @@ func (h *Hub) TakeBroadcast(ctx context.Context, b broadcast.Message, done wirin
 	unwatch := context.AfterFunc(ctx, func() { h.giveUp(m) })
 	m.done = func(r result) {
 		unwatch()
-		if m.acknowledged && (r.err == errLagging || r.err == errListenerGone) {
+		if m.acknowledged && (errors.Is(r.err, unicast.ErrBusy) || r.err == errListenerGone) {
 			r.err = fmt.Errorf("%w: %w", wiring.ErrMissed, r.err)
 		}
 		done(r.err)
