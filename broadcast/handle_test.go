@@ -205,3 +205,21 @@ func TestHandlerContextIsDoneAfterTheHandler(t *testing.T) {
 		})
 	}
 }
+
+func TestHandlerThatFirstAsksAfterCloseIsCanceled(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		a := newNetwork(t).add("a", HandlerFunc(func(ctx context.Context, _ Message) error {
+			time.Sleep(time.Second)
+			if cause := context.Cause(ctx); cause != ErrClosed {
+				t.Errorf("got the cause %v, want ErrClosed", cause)
+			}
+			return nil
+		}), Config{})
+		env := codec.Envelope{Kind: codec.KindBroadcast, ID: codec.NewID(7, 1), From: "x", Topic: "t"}
+		go a.all.accept(t.Context(), "x", encode(t, env))
+		synctest.Wait()
+		if err := a.all.Close(); err != nil {
+			t.Error(err)
+		}
+	})
+}
