@@ -13,6 +13,25 @@ import (
 // maxShown bounds Hub.shown, because a sender may never retry.
 const maxShown = 1024
 
+// printerWindow is the number of unconfirmed copies beyond which best-effort broadcasts wait in the hub. Reliable ones
+// can pass them there, but not in the connection.
+const printerWindow = 256
+
+func (l *listener) holdsBack(m *message) bool {
+	return l.role == prints && len(l.given) >= printerWindow && m.Kind == api.KindBroadcast && !m.lane.reliable
+}
+
+// addUnsent queues d for the client. At a printer that is behind, a reliable broadcast passes other kinds of copies.
+func (l *listener) addUnsent(d *delivery) {
+	at := len(l.unsent)
+	if d.msg.lane.reliable && l.role == prints && l.load() >= printerWindow {
+		for at > 0 && !l.unsent[at-1].msg.lane.reliable {
+			at--
+		}
+	}
+	l.unsent = slices.Insert(l.unsent, at, d)
+}
+
 // shown records the listeners that have seen a stored message, so that they do not see its retries.
 type shown struct {
 	id string

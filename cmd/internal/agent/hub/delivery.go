@@ -74,14 +74,14 @@ func (h *Hub) sendLocked(d *delivery) {
 	l := d.to
 	l.enter(d)
 	h.offered = d.content()
-	isNext := !l.isYielding && len(l.notes) == 0 && l.lost == 0
+	isNext := !l.isYielding && len(l.notes) == 0 && l.lost == 0 && !l.holdsBack(d.msg)
 	isTaken := isNext && l.takesFastPath() && len(d.msg.Body) <= maxOffered && l.opts.Sink.Offer(d.seq, &h.offered, h.batch)
 	h.offered.Body = nil
 	if isTaken {
 		l.given[d.seq] = d
 		return
 	}
-	l.unsent = append(l.unsent, d)
+	l.addUnsent(d)
 	l.signal()
 }
 

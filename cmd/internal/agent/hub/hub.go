@@ -156,7 +156,7 @@ func (h *Hub) applyChangeLocked(l *listener) {
 	switch {
 	case l == h.output.listener:
 		h.startOutputLocked()
-	case l.isFinished(), l.lost > 0:
+	case l.isFinished(), l.lost > 0, l.role == prints && len(l.unsent) > 0:
 		l.signal()
 	}
 }

@@ -119,7 +119,11 @@ func (l *listener) stuckSince() (since time.Time) {
 }
 
 func (l *listener) isFull(m *message) bool {
-	return l.bytes > 0 && l.bytes+len(m.Body)+messageBytes > queueBytes
+	limit := queueBytes
+	if m.lane.reliable {
+		limit *= 2 // a flood of other messages must not keep it out
+	}
+	return l.bytes > 0 && l.bytes+len(m.Body)+messageBytes > limit
 }
 
 func (l *listener) isFinished() bool {
@@ -148,7 +152,7 @@ func (l *listener) pop() (ev api.ListenerEvent, ok bool) {
 		l.lost = 0
 		return ev, true
 	}
-	if len(l.unsent) == 0 {
+	if len(l.unsent) == 0 || l.holdsBack(l.unsent[0].msg) {
 		return ev, false
 	}
 	d := l.unsent[0]
