@@ -15,9 +15,11 @@ import (
 
 const (
 	maxAudiences = 256
+	maxSeparate  = 32 // topics of one audience
 	maxOverdue   = 4096
 	paceGain     = 32 // number of answers over which a receiver's pace is averaged
 	slowFactor   = 2  // a receiver that needs this many times as long as the median one is not awaited
+	overtakeGap  = 10 // a call has its own queue if one that was sent 1/overtakeGap of its timeout later is answered first
 )
 
 // A Limit bounds the calls in flight that every receiver must confirm. Under overload, the other calls wait on the
@@ -41,6 +43,25 @@ type audience struct {
 	receivers lru.Map[string, *receiver]
 	size      int    // the most nodes that a call has had
 	slowest   string // the receiver that the latest call has awaited last
+
+	// separate has the topics for which a receiver has shown a queue of its own. They are limited separately, or that
+	// receiver's answers on other topics would hide that it is hung or slow on this one.
+	separate lru.Map[string, *audience]
+}
+
+func newAudience() *audience {
+	a := new(audience)
+	a.slots.Config = slots.Config{Calls: math.MaxInt32, Elastic: true} // only the delay limits the calls
+	return a
+}
+
+// separateTopic gives topic its own limit, which awaits node only once it has answered.
+func (a *audience) separateTopic(topic, node string) {
+	if _, ok := a.separate.Peek(topic); !ok {
+		own := newAudience()
+		own.receivers.Put(node, &receiver{isHung: true}, a.size)
+		a.separate.Put(topic, own, maxSeparate)
+	}
 }
 
 type receiver struct {
@@ -49,6 +70,8 @@ type receiver struct {
 	isHung  bool          // it has stopped answering, and no backlog explains that
 
 	answeredAt  time.Time
+	latestSent  time.Time // the latest time at which an answered call was sent
+	latestTopic string    // of that call
 	overdueAt   time.Time // when a call has last timed out
 	overdueSent time.Time // when that call was sent
 }
@@ -57,6 +80,7 @@ type receiver struct {
 type Call struct {
 	limit    *Limit
 	audience *audience
+	topic    string
 	slot     slots.Slot
 	sent     time.Time
 	deadline time.Time
@@ -84,13 +108,13 @@ func (l *Limit) Admit(ctx context.Context, audience, topic string, nodes []strin
 		ctx, cancel = context.WithDeadline(ctx, deadline)
 		defer cancel()
 	}
-	a := l.audience(audience)
+	a := l.audience(audience, topic)
 	slot, err := a.slots.Take(ctx, slots.Need{Topic: topic, Deadline: deadline}, nil)
 	if err != nil {
 		return nil, l.refuse(a, topic, err)
 	}
 	slot.Sent = time.Now()
-	c := &Call{limit: l, audience: a, slot: slot, sent: slot.Sent, deadline: deadline, ahead: a.slots.Taken() - 1, nodes: nodes, receivers: make([]callee, len(nodes))}
+	c := &Call{limit: l, audience: a, topic: topic, slot: slot, sent: slot.Sent, deadline: deadline, ahead: a.slots.Taken() - 1, nodes: nodes, receivers: make([]callee, len(nodes))}
 	c.chooseAwaited()
 	return c, nil
 }
@@ -106,14 +130,16 @@ func (l *Limit) refuse(a *audience, topic string, cause error) error {
 	return err
 }
 
-func (l *Limit) audience(name string) *audience {
+func (l *Limit) audience(name, topic string) *audience {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	a, ok := l.audiences.Get(name, maxAudiences)
 	if !ok {
-		a = new(audience)
-		a.slots.Config = slots.Config{Calls: math.MaxInt32, Elastic: true} // only the delay limits the calls
+		a = newAudience()
 		l.audiences.Put(name, a, maxAudiences)
+	}
+	if own, ok := a.separate.Get(topic, maxSeparate); ok {
+		return own
 	}
 	return a
 }
@@ -158,14 +184,21 @@ func (c *Call) Finish(node string, isAnswered bool) {
 		return
 	}
 	c.receivers[i].isFinished = true
+	isOvertaken := r.latestTopic != c.topic && r.latestSent.Sub(c.sent) > c.deadline.Sub(c.sent)/overtakeGap
+	if isOvertaken && r.isAwaited {
+		c.audience.separateTopic(c.topic, node)
+	}
 	if isAnswered {
+		if c.sent.After(r.latestSent) {
+			r.latestSent, r.latestTopic = c.sent, c.topic
+		}
 		// After a timeout, the interval since the last answer includes work that was wasted.
 		if r.overdueAt.Before(r.answeredAt) || r.pace == 0 {
 			r.measure(c.sent, now)
 		}
 		r.answeredAt, r.isHung = now, false
 		c.slot.IsAnswered = true
-	} else if !now.Before(c.deadline) { // a rejection or a cancellation says nothing about the delay
+	} else if !now.Before(c.deadline) && !isOvertaken { // a rejection or a cancellation says nothing about the delay
 		c.noteTimeoutLocked(node, r)
 	}
 	if !r.isAwaited {
