@@ -11,6 +11,7 @@ import (
 	"github.com/parley-mesh/parley/internal/net/flush"
 	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/pubsub"
+	"github.com/parley-mesh/parley/unicast"
 )
 
 func (a *Agent) StartCall(ctx context.Context, c *wiring.Call, d *api.Delivery, timeout time.Duration, then wiring.Completion, b *flush.Batch) bool {
@@ -32,6 +33,16 @@ func withHeaders(ctx context.Context, h codec.Headers) context.Context {
 		return ctx
 	}
 	return codec.WithHeaders(ctx, h)
+}
+
+// TryPush declines unless queryListener would pass the push from its cache.
+func (a *Agent) TryPush(node, topic string, body []byte) bool {
+	state := a.routes.get(route{node, api.KindPush, topic})
+	if !a.hasJoined() || state.missing != nil || time.Until(state.until) <= 0 {
+		return false
+	}
+	peer, err := a.Cluster.Lookup(node, unicast.ServiceRep)
+	return err == nil && peer.Instance == state.instance && friend.Of(a.Mail).TryPush(node, topic, body)
 }
 
 func (a *Agent) PushQuiet(ctx context.Context, node, topic string, h codec.Headers, body []byte) (done bool, err error) {

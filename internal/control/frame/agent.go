@@ -74,6 +74,10 @@ func beginHandled(b []byte, ref Ref, member string) []byte {
 // AppendHandled appends the result of a send. member may be empty.
 func AppendHandled(b []byte, ref Ref, member string) []byte { return end(beginHandled(b, ref, member)) }
 
+func AppendQueued(b []byte, ref Ref) []byte {
+	return end(append(begin(b, TypeResult, ref), `,"outcome":"`+api.OutcomeQueued+`"`...))
+}
+
 func AppendReply(b []byte, ref Ref, member string, reply []byte, raw bool) []byte {
 	b = beginHandled(b, ref, member)
 	if raw {

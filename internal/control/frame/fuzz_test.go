@@ -182,6 +182,7 @@ var scannedAgentFrames = [][]byte{
 	AppendHandled(nil, NumberRef(1), ""),
 	AppendReply(nil, NumberRef(2), "node2", []byte("reply"), true),
 	AppendStored(nil, NumberRef(3), api.Stored{ID: "@workers/17", Receiver: "alive"}),
+	AppendQueued(nil, NumberRef(3)),
 	(&FromAgent{Type: TypeResult, Ref: NumberRef(3), Outcome: api.OutcomeQueued}).Append(nil),
 	(&FromAgent{Type: TypeResult, Ref: NumberRef(3), Outcome: api.OutcomeQueued, Published: &api.Published{Topic: "t", Nodes: 12, Complete: true}}).Append(nil),
 	AppendMessage(nil, NumberRef(4), 0, &api.Message{Kind: api.KindPublish, From: "a", Topic: "t"}, true),

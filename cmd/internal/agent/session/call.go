@@ -43,6 +43,10 @@ func (s *session) deliver(f *frame.FromClient) error {
 		s.work.done()
 		return err
 	}
+	if s.tryPush(&d) {
+		c.handled("", nil, &s.batch)
+		return nil
+	}
 	d.Body = bytes.Clone(d.Body)
 	parent := s.ctx
 	if d.Kind == api.KindOutbox { // store every message that was read, so that a disconnect leaves no gaps in the order
@@ -139,18 +143,21 @@ func (s *session) deliverNow(ctx context.Context, d api.Delivery) (r api.Result,
 }
 
 func (c *clientCall) handled(member string, reply []byte, b *flush.Batch) {
-	s, ref, isRequest := c.session, c.ref, c.kind == api.KindRequest
+	s, ref, kind := c.session, c.ref, c.kind
 	defer s.work.done()
 	s.calls.remove(c) // before the client can see the result and reuse the slot
-	if !isRequest || len(reply) <= smallReply {
+	if kind != api.KindRequest || len(reply) <= smallReply {
 		s.out.lock()
 	} else if s.needsReservation(reply) || !s.out.lockIfSpace(messageBacklog) {
 		s.out.park(parkedReply{to: s, ref: ref, member: member, body: reply})
 		return
 	}
-	if isRequest {
+	switch kind {
+	case api.KindRequest:
 		s.out.buf = frame.AppendReply(s.out.buf, ref, member, reply, s.raw)
-	} else {
+	case api.KindPush:
+		s.out.buf = frame.AppendQueued(s.out.buf, ref)
+	default:
 		s.out.buf = frame.AppendHandled(s.out.buf, ref, member)
 	}
 	s.out.unlock()

@@ -72,6 +72,9 @@ type FastPath interface {
 	// StartCall starts a send or request asynchronously. If it returns false, it has done nothing.
 	StartCall(ctx context.Context, c *wiring.Call, d *api.Delivery, timeout time.Duration, then wiring.Completion, b *flush.Batch) bool
 
+	// TryPush queues a push without blocking, and does not retain body. If it returns false, it has done nothing.
+	TryPush(node, topic string, body []byte) bool
+
 	// PublishQuiet and PushQuiet are like Agent.Deliver, for a message without options whose result is not needed. They
 	// do not retain body. If done is false, they have done nothing.
 	PublishQuiet(ctx context.Context, topic string, h codec.Headers, body []byte) (done bool, err error)

@@ -58,6 +58,12 @@ func (s *session) mayStart(f *frame.FromClient, timeout time.Duration) bool {
 	return timeout <= time.Hour // the slow path validates longer timeouts
 }
 
+// tryPush queues d on the reading goroutine, if it is a plain push that need not follow those in its lane.
+func (s *session) tryPush(d *api.Delivery) bool {
+	isPlain := d.Kind == api.KindPush && !d.HasOptions() && d.Headers.IsZero()
+	return isPlain && s.isUnordered && s.FastPath != nil && s.FastPath.TryPush(d.Node, d.Topic, d.Body)
+}
+
 func (c *clientCall) start(f *frame.FromClient, timeout time.Duration) bool {
 	if c.attempt == nil || c.attempt.state == attemptHandedOver {
 		c.attempt = &attempt{call: c}

@@ -158,6 +158,8 @@ func (d fakeFastPath) PushQuiet(ctx context.Context, _, _ string, _ codec.Header
 	return true, nil
 }
 
+func (fakeFastPath) TryPush(node, _ string, _ []byte) bool { return node != "full" }
+
 // serveFastPath is serveFake with a fakeFastPath.
 func serveFastPath(t *testing.T, deliver deliverFunc) (p *peer, d fakeFastPath, end func() string) {
 	d = fakeFastPath{calls: make(chan wiring.Completion), quiet: make(chan context.Context)}
@@ -179,6 +181,69 @@ func TestHeadersAndOptionsTakeTheFastPath(t *testing.T) {
 		p.send(`{"type":"push","node":"b","headers":{"a":"b"}}`)
 		<-fast.quiet
 	})
+}
+
+const helloUnordered = `{"type":"hello","raw":true,"unordered":true}`
+
+func TestOnlyPlainUnorderedPushesTakeTheFastPath(t *testing.T) {
+	for name, c := range map[string]struct {
+		hello, fields string
+		isSlow        bool
+	}{
+		"plain":    {helloUnordered, `"node":"b"`, false},
+		"declined": {helloUnordered, `"node":"full"`, true},
+		"headers":  {helloUnordered, `"node":"b","headers":{"a":"b"}`, true},
+		"option":   {helloUnordered, `"node":"b","wait":true`, true},
+		"ordered":  {hello, `"node":"b"`, true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				var isSlow atomic.Bool
+				deliver := func(context.Context, api.Delivery) (api.Result, error) {
+					isSlow.Store(true)
+					return api.Result{}, nil
+				}
+				p, _ := serveFakeWith(t, c.hello, deliver, func(cfg *session.Config) { cfg.FastPath = fakeFastPath{} })
+				p.send(`{"type":"push","ref":1,%s}`, c.fields)
+				if got := p.expect(frame.TypeResult); got.Ref != frame.NumberRef(1) || got.Outcome != api.OutcomeQueued {
+					t.Errorf("got %+v, want the outcome queued for ref 1", got)
+				}
+				if isSlow.Load() != c.isSlow {
+					t.Errorf("took the slow path: %t, want %t", isSlow.Load(), c.isSlow)
+				}
+			})
+		})
+	}
+}
+
+func TestConfirmedPushesKeepOrderAcrossPathsAndNoticeALostListener(t *testing.T) {
+	a, b := startPair(t)
+	caller, service := a.connectWith(helloUnordered), b.connect()
+	serve(caller, service, "b", 4)
+	const count = 60
+	for i := range count {
+		options := []string{``, ``, `"wait":true,`}[i%3]
+		caller.send(`{"type":"push","ref":1,"node":"b","topic":"t",%s"body":"%d"}`, options, i)
+		caller.expect(frame.TypeResult)
+	}
+	for i := range count {
+		m := service.expect(frame.TypeMessage)
+		if got := string(m.Message.Body); got != fmt.Sprint(i) {
+			t.Fatalf("got push %s, want %d", got, i)
+		}
+		if m.Seq != 0 {
+			service.answer(m, nil)
+		}
+	}
+
+	service.conn.Close()
+	for end := time.Now().Add(testwait.Limit); time.Now().Before(end); time.Sleep(20 * time.Millisecond) {
+		caller.send(`{"type":"push","ref":1,"node":"b","topic":"t"}`)
+		if f := caller.expect(frame.TypeResult, frame.TypeFault).Error; f != nil && f.Code == api.CodeNoListener {
+			return
+		}
+	}
+	t.Error("pushes still succeed without a listener")
 }
 
 func TestPushesShareAContextOnlyWithEqualTimeouts(t *testing.T) {
