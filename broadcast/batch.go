@@ -69,7 +69,7 @@ type batchHeader struct {
 
 // encodeBatch encodes as many entries as fit into limit bytes, and returns their number. base is the last seal that the
 // receiver has acknowledged, or nil.
-func encodeBatch(h batchHeader, base []byte, entries []logEntry, limit int, now time.Time) (batch []byte, count int) {
+func encodeBatch(h batchHeader, base []byte, entries []*logEntry, limit int, now time.Time) (batch []byte, count int) {
 	b := append(make([]byte, 0, min(limit, minBatch/4*len(entries))), batchMagic)
 	b = binary.BigEndian.AppendUint64(b, h.carrier)
 	b = binary.BigEndian.AppendUint64(b, h.token)

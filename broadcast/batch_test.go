@@ -13,7 +13,7 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
-func sealedEntry(seal, envelope string, born time.Time) logEntry {
+func sealedEntry(seal, envelope string, born time.Time) *logEntry {
 	return newLogEntry(codec.AppendSealed(nil, []byte(seal), []byte(envelope)), true, born)
 }
 
@@ -37,7 +37,7 @@ func readBatch(batch, base []byte) (header batchHeader, payloads [][]byte, err e
 
 func TestBatchFormat(t *testing.T) {
 	now := time.Now()
-	entries := []logEntry{sealedEntry("cert-A", "one", now.Add(-300*time.Millisecond)), sealedEntry("cert-B", "two", now)}
+	entries := []*logEntry{sealedEntry("cert-A", "one", now.Add(-300*time.Millisecond)), sealedEntry("cert-B", "two", now)}
 	batch, count := encodeBatch(batchHeader{carrier: 7, token: 9, first: 5, settled: 3}, []byte("cert-0"), entries, minBatch, now)
 	want := "b1" + "0000000000000007" + "0000000000000009" + "95742103" + "05" + "02" +
 		"ac02" + "05" + "0141" + "036f6e65" + // 300 ms, five shared bytes, "A", "one"
@@ -61,7 +61,7 @@ func TestBatchesRoundTripWithinTheirLimit(t *testing.T) {
 	}
 	now := time.Now()
 	for range testwait.Size(40, 200) {
-		var entries []logEntry
+		var entries []*logEntry
 		certificate := text(random.IntN(300))
 		for range 1 + random.IntN(50) {
 			entries = append(entries, sealedEntry(certificate+text(1+random.IntN(72)), text(random.IntN(1000)), now))
@@ -75,7 +75,7 @@ func TestBatchesRoundTripWithinTheirLimit(t *testing.T) {
 			if err != nil || header != want || len(batch) > limit || count == 0 {
 				t.Fatalf("got %+v with %d messages in %d bytes and %v, want %+v within %d bytes", header, count, len(batch), err, want, limit)
 			}
-			if !slices.EqualFunc(payloads, entries[first:first+count], func(p []byte, e logEntry) bool { return bytes.Equal(p, e.payload) }) {
+			if !slices.EqualFunc(payloads, entries[first:first+count], func(p []byte, e *logEntry) bool { return bytes.Equal(p, e.payload) }) {
 				t.Fatalf("the %d messages from %d have changed", count, first)
 			}
 			first += count
@@ -87,7 +87,7 @@ func TestBatchesRoundTripWithinTheirLimit(t *testing.T) {
 func TestBatchOfExactlyTheLimitIsAccepted(t *testing.T) {
 	now := time.Now()
 	entry := newLogEntry(make([]byte, maxBatchedMessage), false, now)
-	entries := slices.Repeat([]logEntry{entry}, (256<<10)/maxBatchedMessage-1)
+	entries := slices.Repeat([]*logEntry{entry}, (256<<10)/maxBatchedMessage-1)
 	short, _ := encodeBatch(batchHeader{carrier: 1}, nil, entries, maxBatch, now)
 	const fields = 5 // the age and the lengths of the last message
 	entries = append(entries, newLogEntry(make([]byte, 256<<10-len(short)-fields), false, now))
@@ -102,7 +102,7 @@ func TestBatchOfExactlyTheLimitIsAccepted(t *testing.T) {
 
 func TestTruncatedOrInvalidBatchIsRejected(t *testing.T) {
 	now := time.Now()
-	entries := []logEntry{sealedEntry("cert", "one", now)}
+	entries := []*logEntry{sealedEntry("cert", "one", now)}
 	good, _ := encodeBatch(batchHeader{carrier: 1, first: 300}, nil, entries, minBatch, now)
 	withoutCarrier, _ := encodeBatch(batchHeader{}, nil, entries, minBatch, now)
 	invalid := [][]byte{withoutCarrier, append([]byte{ackMagic}, good[1:]...)}
@@ -121,7 +121,7 @@ func TestTruncatedOrInvalidBatchIsRejected(t *testing.T) {
 
 func TestBatchNeedsTheSealThatItRefersTo(t *testing.T) {
 	now := time.Now()
-	batch, _ := encodeBatch(batchHeader{carrier: 1}, []byte("cert-0"), []logEntry{sealedEntry("cert-A", "one", now)}, minBatch, now)
+	batch, _ := encodeBatch(batchHeader{carrier: 1}, []byte("cert-0"), []*logEntry{sealedEntry("cert-A", "one", now)}, minBatch, now)
 	for _, base := range []string{"", "cerT-0"} {
 		if _, _, err := readBatch(batch, []byte(base)); !errors.Is(err, errUnknownBase) {
 			t.Errorf("with the seal %q: got %v, want %v", base, err, errUnknownBase)
@@ -134,7 +134,7 @@ func TestEveryAcceptedMessageFitsTheSmallestBatch(t *testing.T) {
 	now := time.Now()
 	header := batchHeader{carrier: 1, first: 1 << 62}
 	for size := minBatch - 100; size <= minBatch; size++ {
-		entries := []logEntry{sealedEntry(string(make([]byte, 300)), string(make([]byte, size-300)), now.Add(-retention))}
+		entries := []*logEntry{sealedEntry(string(make([]byte, 300)), string(make([]byte, size-300)), now.Add(-retention))}
 		batch, _ := encodeBatch(header, nil, entries, maxBatch, now)
 		if _, _, err := readBatch(batch, nil); err == nil && len(batch) > minBatch {
 			t.Errorf("accepted a message of %d bytes, whose batch has %d", size, len(batch))
@@ -144,7 +144,7 @@ func TestEveryAcceptedMessageFitsTheSmallestBatch(t *testing.T) {
 
 func FuzzReadBatch(f *testing.F) {
 	now := time.Now()
-	for _, entries := range [][]logEntry{
+	for _, entries := range [][]*logEntry{
 		{sealedEntry("cert-A", "one", now), sealedEntry("cert-B", "two", now)},
 		{newLogEntry(gossipFrom(f, "x", 7, 1, "one"), false, now)},
 	} {

@@ -10,7 +10,7 @@ import (
 )
 
 func batchOf(carrier *fakeNode, payloads ...[]byte) []byte {
-	var entries []logEntry
+	var entries []*logEntry
 	for _, payload := range payloads {
 		entries = append(entries, newLogEntry(payload, carrier.id != nil, time.Now()))
 	}

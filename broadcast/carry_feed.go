@@ -50,7 +50,7 @@ type feed struct {
 type backlog struct {
 	header  batchHeader
 	peer    wiring.GossipPeer
-	entries []logEntry
+	entries []*logEntry
 	bytes   int
 }
 
@@ -118,7 +118,7 @@ func (o *outgoing) skip(f *feed) {
 // transmit sends the first entries of a backlog over the most suitable transport. It returns the number of entries
 // delivered, and how long to wait before the next batch.
 func (o *outgoing) transmit(f *feed, work backlog) (count int, delay time.Duration, err error) {
-	needsConnection := func(e logEntry) bool { return !e.mayUseDatagram }
+	needsConnection := func(e *logEntry) bool { return !e.mayUseDatagram }
 	isLight := work.bytes <= maxDatagramBacklog && !slices.ContainsFunc(work.entries, needsConnection)
 	if isLight && !f.isHandover && time.Now().After(f.avoidDatagramsUntil) {
 		if count = o.sendDatagram(f, work); count > 0 {

@@ -195,7 +195,7 @@ func TestSenderRefusesMessagesBeyondHalfALogAndReportsTheRate(t *testing.T) {
 		time.Sleep(time.Second)
 		member.setLink(link{isSilent: true})
 		for range 4 {
-			sender.all.outgoing.add(newLogEntry(payloadCharged(1<<20), false, time.Now()))
+			sender.all.outgoing.add(*newLogEntry(payloadCharged(1<<20), false, time.Now()))
 		}
 		sender.send(1, 0)
 		err := sender.all.BestEffort("t", nil)

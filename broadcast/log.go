@@ -1,9 +1,6 @@
 package broadcast
 
-import (
-	"slices"
-	"time"
-)
+import "time"
 
 // A log drops its oldest messages beyond either of these limits.
 const (
@@ -29,7 +26,7 @@ type logEntry struct {
 // A messageLog holds entries at consecutive positions. It is not safe for concurrent use. Entries never change, however,
 // so the slice that messageLog.from returns can be read without a lock.
 type messageLog struct {
-	entries []logEntry
+	entries []*logEntry
 	first   uint64 // the position of entries[0]
 	bytes   uint64 // total size of all entries ever added
 }
@@ -38,15 +35,12 @@ func (l *messageLog) end() uint64 { return l.first + uint64(len(l.entries)) }
 
 func (l *messageLog) add(e logEntry, now time.Time) {
 	e.queued, e.offset = now, l.bytes
-	if len(l.entries) == cap(l.entries) {
-		l.entries = slices.Grow(l.entries, len(l.entries)) // append adds only a quarter, and would copy a full log often
-	}
-	l.entries = append(l.entries, e)
+	l.entries = append(l.entries, &e)
 	l.bytes += uint64(len(e.payload) + entryOverhead)
 }
 
 // from returns the entries starting at position, which must be between first and end.
-func (l *messageLog) from(position uint64) []logEntry { return l.entries[position-l.first:] }
+func (l *messageLog) from(position uint64) []*logEntry { return l.entries[position-l.first:] }
 
 func (l *messageLog) bytesFrom(position uint64) int {
 	if position == l.end() {
@@ -56,7 +50,7 @@ func (l *messageLog) bytesFrom(position uint64) int {
 }
 
 // trim drops the entries before position, and those beyond the log's limits. It returns them.
-func (l *messageLog) trim(position uint64, now time.Time) (dropped []logEntry) {
+func (l *messageLog) trim(position uint64, now time.Time) (dropped []*logEntry) {
 	for position < l.end() && (l.bytesFrom(position) > maxLogBytes || now.Sub(l.from(position)[0].born) >= retention) {
 		position++
 	}

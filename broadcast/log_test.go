@@ -17,8 +17,8 @@ var sharedBytes = make([]byte, 4<<20)
 // payloadCharged returns a payload that counts as size bytes in a log.
 func payloadCharged(size int) []byte { return sharedBytes[:size-entryOverhead] }
 
-func newLogEntry(payload []byte, sealed bool, born time.Time) logEntry {
-	e := logEntry{payload: payload, envelope: payload, born: born}
+func newLogEntry(payload []byte, sealed bool, born time.Time) *logEntry {
+	e := &logEntry{payload: payload, envelope: payload, born: born}
 	if sealed {
 		e.seal, e.envelope, _ = codec.ParseSealed(payload)
 	}
@@ -30,8 +30,8 @@ func TestLogKeepsTheNeededEntriesWithinItsLimits(t *testing.T) {
 		now := time.Unix(1e9, 0)
 		first := rapid.Uint64Range(0, 100).Draw(t, "first")
 		log := messageLog{first: first}
-		var want []logEntry
-		size := func(entries []logEntry) (bytes int) {
+		var want []*logEntry
+		size := func(entries []*logEntry) (bytes int) {
 			for _, e := range entries {
 				bytes += len(e.payload) + entryOverhead
 			}
@@ -41,7 +41,7 @@ func TestLogKeepsTheNeededEntriesWithinItsLimits(t *testing.T) {
 			"add": func(t *rapid.T) {
 				for _, size := range rapid.SliceOfN(rapid.SampledFrom([]int{4 << 20, 2 << 20, 200}), 1, 3).Draw(t, "sizes") {
 					e := newLogEntry(payloadCharged(size), false, now)
-					log.add(e, now)
+					log.add(*e, now)
 					want = append(want, e)
 				}
 			},
@@ -58,7 +58,7 @@ func TestLogKeepsTheNeededEntriesWithinItsLimits(t *testing.T) {
 				if wantEnd := first + uint64(len(want)); log.first != first || log.end() != wantEnd {
 					t.Fatalf("got the positions %d to %d, want %d to %d", log.first, log.end(), first, wantEnd)
 				}
-				isSame := func(a, b logEntry) bool { return len(a.payload) == len(b.payload) && a.born.Equal(b.born) }
+				isSame := func(a, b *logEntry) bool { return len(a.payload) == len(b.payload) && a.born.Equal(b.born) }
 				for i := range len(want) + 1 {
 					position := first + uint64(i)
 					got, bytes := log.from(position), log.bytesFrom(position)

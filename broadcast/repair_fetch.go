@@ -131,7 +131,7 @@ func (b *Broadcaster) answerFetch(from string, encoded []byte) ([]byte, error) {
 	}
 	now := time.Now()
 	var reply fetchReply
-	var entries []logEntry
+	var entries []*logEntry
 	entries, reply.Position = b.ledger.page(request, now)
 	if reply.Position == 0 {
 		if b.ledger.settled(request.Since) != request.Settled {
@@ -166,7 +166,7 @@ func (l *ledger) held() (all []held) {
 }
 
 // page returns the next entries that request asks for, and the position at which to continue, or 0 if none is left.
-func (l *ledger) page(request fetchRequest, now time.Time) (page []logEntry, next uint64) {
+func (l *ledger) page(request fetchRequest, now time.Time) (page []*logEntry, next uint64) {
 	l.mu.Lock()
 	l.trimLocked(now)
 	next = min(max(request.Position, l.log.first), l.log.end())

@@ -60,16 +60,10 @@ func TestEveryMemberGetsEveryMessage(t *testing.T) {
 }
 
 // test/sim/scale does the same among 1,000 members.
-func TestLargeClustersCarryAHundredPerSecond(t *testing.T) {
+func TestOverAHundredMembersCarryAHundredPerSecond(t *testing.T) {
 	testwait.LongOnly(t)
-	for _, size := range []int{102, 300} {
-		t.Run(fmt.Sprint(size, " members"), func(t *testing.T) { testLargeCluster(t, size) })
-	}
-}
-
-func testLargeCluster(t *testing.T, size int) {
 	simulate(t, func(t *testing.T, w *world) {
-		nodes := w.members(size)
+		nodes := w.members(102)
 		wantNoFailure := watchFailures(t, nodes)
 		w.offer(100, 3*time.Second, nodes[0])
 		w.wantNoRefusal()
