@@ -59,7 +59,11 @@ func (p *gossipPort) recipient(ctx context.Context, node string) (*roster.Record
 	if err := n.gate.Await(ctx); err != nil {
 		return nil, err
 	}
-	return n.liveMember(node)
+	r, err := n.liveMember(node)
+	if err == nil && n.identity != nil {
+		err = certificateError(n.identity, r) // an open link is closed only seconds after its peer's certificate has expired
+	}
+	return r, err
 }
 
 // finish counts the result of a send to node.
