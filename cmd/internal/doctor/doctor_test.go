@@ -123,6 +123,7 @@ func (s *site) mergeTwins(options ...option) {
 	s.start(5, options...)
 	_, err := s.nodes[4].Cluster.Join(s.Context(), s.nodes[1].Addr())
 	s.check(err)
+	testwait.Receive(s, "the later twin stops", s.nodes[5].Cluster.Done())
 }
 
 // faults are injected one at a time. want must match the only finding, in the format of rows.
