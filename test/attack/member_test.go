@@ -271,7 +271,7 @@ func TestForgedSenderIsRejected(t *testing.T) {
 			}
 			m.sender(victim, parleyFrame(frameGossip, codec.AppendSealed(nil, seal, text)))(t)
 		}, func(s *nodeStats) *uint64 { return &s.Broadcast.Unproven }, func(s *nodeStats) {
-			s.Broadcast.Malformed, s.Gossip.GossipReceived = 0, 0
+			s.Broadcast.Malformed, s.Broadcast.RelaysDropped, s.Gossip.GossipReceived = 0, 0, 0
 		}},
 	} {
 		victim.withstand(t, a)

@@ -179,7 +179,7 @@ var securityClaims = map[string][]string{
 	"Fair shares": {
 		"cluster.TestNewInstancesAreRateLimitedPerName", "cluster.TestChecksOfOneNameAreLimited",
 		"cluster.TestInstancesShareLimits", "cluster.TestMemberLogIsRateLimitedPerName", "unicast/internal/once.TestFullKeysLeaveCapacityForSmallSenders",
-		"unicast/internal/once.TestRestartingSenderEvictsOnlyItsOwnInstances", "broadcast.TestOneSenderCannotFillTheQueue", "outbox/internal/inbox.TestOneSenderCannotEvictOthersStreams",
+		"unicast/internal/once.TestRestartingSenderEvictsOnlyItsOwnInstances", "broadcast.TestFloodDelaysOthersByOneMessageAndLosesOnlyItsOwn", "outbox/internal/inbox.TestOneSenderCannotEvictOthersStreams",
 		"outbox.TestForbiddenSender",
 	},
 	"Relays": {
@@ -191,7 +191,7 @@ var securityClaims = map[string][]string{
 		"rekey.TestMaliciousNodeCannotLockOutAnother",
 	},
 	"Remaining capabilities": {
-		"sp.TestPolicyRestrictsProviders", "cluster.TestGossipBudget",
+		"sp.TestPolicyRestrictsProviders", "broadcast.TestFalseReportSuppressesNoLaterMessage",
 	},
 	"Topics": {"pubsub.TestPolicyLimitsPublishersAndSubscribers", "pubsub.TestStateIsBoundedPerNodeName"},
 	"Status reports": {

@@ -62,7 +62,7 @@ func internalNames(t *testing.T) map[string]bool {
 			})
 		}
 	}
-	if !internal["unicast.Messenger.Reserve"] || !internal["cluster.Node.Gossip"] {
+	if !internal["unicast.Messenger.Reserve"] || !internal["cluster.Node.GossipPort"] {
 		t.Fatalf("some known internal names were not detected; got %v", internal)
 	}
 	return internal
