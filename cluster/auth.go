@@ -250,12 +250,5 @@ func (s seedNetwork) Dial(ctx context.Context, to trust.Contact) (net.Conn, erro
 // Internal to Parley. Use [identity.Identity.Allows] to evaluate the policy.
 func (n *Node) AllowsMember(name, kind, topic string) bool {
 	r := n.current(name)
-	if !r.Alive() {
-		return false
-	}
-	if n.identity == nil {
-		return true
-	}
-	p, err := friend.Of(n.identity).Sealer(r.Seal)
-	return err == nil && n.identity.Allows(p, kind, topic)
+	return r.Alive() && n.permits(r, func(p *identity.Peer) bool { return n.identity.Allows(p, kind, topic) })
 }

@@ -91,17 +91,52 @@ func (v *verifier) applyIdentity() {
 	n.homeServer.retireAsHome()
 }
 
-func certificateError(id *identity.Identity, r *roster.Record) (err error) {
-	if r.Signed() {
-		_, err = friend.Of(id).Sealer(r.Seal)
-	}
-	return err
+// A trustState identifies the identity's contents and a span of time in which no certificate expires. A check of a
+// certificate or of the policy holds for as long as the trustState from before the check is current.
+type trustState struct {
+	changed <-chan struct{}
+	period  uint64
 }
 
-type fullCheck struct {
-	identity <-chan struct{} // the value of Identity.Changed at the start of the check
-	period   uint64
-	at       time.Time
+func trustStateOf(id *identity.Identity) trustState {
+	if id == nil {
+		return trustState{}
+	}
+	return trustState{id.Changed(), friend.Of(id).Period()}
+}
+
+type verifiedPeer struct {
+	peer  *identity.Peer
+	trust trustState
+}
+
+// certifiedPeer returns the peer in r's certificate, which it verifies once for each trustState.
+func certifiedPeer(id *identity.Identity, r *roster.Record) (*identity.Peer, error) {
+	trust := trustStateOf(id)
+	if v, ok := r.Verified.Load().(verifiedPeer); ok && v.trust == trust {
+		return v.peer, nil
+	}
+	peer, err := friend.Of(id).Sealer(r.Seal)
+	if err == nil {
+		r.Verified.Store(verifiedPeer{peer, trust})
+	}
+	return peer, err
+}
+
+// permits applies a rule of the policy to r, which may be nil. It may verify a certificate, so call it without n.mu.
+func (n *Node) permits(r *roster.Record, rule func(*identity.Peer) bool) bool {
+	if n.identity == nil || r == nil {
+		return n.identity == nil
+	}
+	peer, err := certifiedPeer(n.identity, r)
+	return err == nil && rule(peer)
+}
+
+func certificateError(id *identity.Identity, r *roster.Record) (err error) {
+	if r.Signed() {
+		_, err = certifiedPeer(id, r)
+	}
+	return err
 }
 
 // maxCheckGap is the longest time between two full checks. Regular checks keep the members' certificates cached.
@@ -111,12 +146,11 @@ const maxCheckGap = 10 * time.Minute
 // check. A check is due after maxCheckGap, or if an identity change or the passage of time may have changed a
 // certificate's validity. v.checking is held.
 func (v *verifier) isCheckDueLocked() bool {
-	id := v.node.identity
-	last, now := v.lastCheck, fullCheck{id.Changed(), friend.Of(id).Period(), time.Now()}
-	if now.identity == last.identity && now.period == last.period && time.Since(last.at) < maxCheckGap {
+	trust := trustStateOf(v.node.identity)
+	if trust == v.checkedTrust && time.Since(v.checkedAt) < maxCheckGap {
 		return false
 	}
-	v.lastCheck = now
+	v.checkedTrust, v.checkedAt = trust, time.Now()
 	return true
 }
 
@@ -133,7 +167,7 @@ func (v *verifier) checkCertificates() {
 	n.view.noteChange() // wake the member list's watchers, because the policy may have changed
 	v.checkGuards()
 	for _, r := range n.collect(n.table.All) {
-		err := certificateError(v.node.identity, r)
+		_, err := friend.Of(n.identity).Sealer(r.Seal) // unlike certifiedPeer, this keeps the certificate of a short seal cached
 		switch {
 		case r.Key == n.key && err != nil:
 			n.quiet.Warn("this node's certificate is not valid, so peers reject it", "err", err)
@@ -204,7 +238,7 @@ func (v *verifier) checkGuards() {
 
 // mayBeHome reports whether the policy allows r to be a home. It may verify a certificate, which is slow.
 func mayBeHome(id *identity.Identity, r *roster.Record) bool {
-	p, err := friend.Of(id).Sealer(r.Seal)
+	p, err := certifiedPeer(id, r)
 	return err == nil && id.MayBeHome(p)
 }
 

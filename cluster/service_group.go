@@ -10,7 +10,6 @@ import (
 
 	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 	"github.com/parley-mesh/parley/internal/text/suggest"
 	"github.com/parley-mesh/parley/internal/wiring"
@@ -86,7 +85,7 @@ func (n *Node) mayEnter(r *roster.Record, group string) bool {
 	if n.identity == nil {
 		return true
 	}
-	p, err := friend.Of(n.identity).Sealer(r.Seal)
+	p, err := certifiedPeer(n.identity, r)
 	return err == nil && n.identity.MayEnter(p, group)
 }
 

@@ -17,6 +17,7 @@ import (
 	"net"
 	"net/netip"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/parley-mesh/parley/cluster/internal/wire"
@@ -67,12 +68,14 @@ type Record struct {
 	HomeList       wire.HomeList // a leaf's newest list of homes; if this node is a leaf too, only Homes is set
 	Gossiped       bool          // memberlist has accepted an alive message of the instance, which includes its protocol versions
 
+	Verified *atomic.Value // the latest successful check of the certificate in Seal; shared with copies of the record
+
 	hosts *Hosts // allowed service hosts other than Addr; nil allows none
 }
 
 // New returns the record of an instance that is alive or leaving. md is the parsed form of raw.
 func New(addr netip.AddrPort, raw []byte, md codec.Metadata, hosts *Hosts) *Record {
-	r := &Record{Metadata: md, Key: Key(md.Name, md.Instance), Addr: addr, FirstAddr: addr, Raw: raw, Status: Alive, Since: time.Now(), hosts: hosts}
+	r := &Record{Metadata: md, Key: Key(md.Name, md.Instance), Addr: addr, FirstAddr: addr, Raw: raw, Status: Alive, Since: time.Now(), Verified: new(atomic.Value), hosts: hosts}
 	if md.At.IsValid() {
 		r.Addr = netip.AddrPortFrom(md.At, addr.Port())
 	}
