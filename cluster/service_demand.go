@@ -48,11 +48,11 @@ func isPast(due time.Time) bool { return !due.IsZero() && !time.Now().Before(due
 func (c *catalog) demandAll(target, service string) (last time.Time, missing error) {
 	n := c.node
 	if codec.IsGroup(target) {
+		if !n.listGroup(target).needsFetch {
+			return last, nil
+		}
 		service = groupService(target)
 		target = ""
-		if service == "" {
-			return last, nil // tags are in the metadata
-		}
 	}
 	n.mu.RLock()
 	defer n.mu.RUnlock()

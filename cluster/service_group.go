@@ -6,10 +6,12 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 	"github.com/parley-mesh/parley/internal/text/suggest"
 	"github.com/parley-mesh/parley/internal/wiring"
@@ -82,11 +84,7 @@ func (n *Node) InGroup(group string) bool {
 
 // mayEnter reports whether the policy allows r in group. It may verify a certificate, so call it without n.mu.
 func (n *Node) mayEnter(r *roster.Record, group string) bool {
-	if n.identity == nil {
-		return true
-	}
-	p, err := certifiedPeer(n.identity, r)
-	return err == nil && n.identity.MayEnter(p, group)
+	return n.permits(r, func(p *identity.Peer) bool { return n.identity.MayEnter(p, group) })
 }
 
 // claimsGroup reports whether r claims membership of group, regardless of the policy.
@@ -106,6 +104,49 @@ func groupService(group string) string {
 	return GroupService + strings.TrimPrefix(group, "@")
 }
 
+// A groupList is the part of the member list that concerns one group, so that a call to the group need not visit every
+// node. It is immutable, and holds until the table or the trustState changes.
+type groupList struct {
+	version uint64
+	trust   trustState
+
+	records    []*roster.Record // the nodes that claim membership or whose claim is not known yet, alive or not
+	needsFetch bool             // the claim of a live node depends on services that have not been fetched
+	names      []string         // sorted; the live nodes that claim membership and are allowed by the policy
+	excluded   string           // a live node that claims membership and is not allowed, if there is one
+	similar    func() []string  // suggestions for an empty group, computed once
+}
+
+// keptGroups is the minimum number of recently used groups whose groupList a node keeps.
+const keptGroups = 1024
+
+// listGroup may verify certificates, so call it without n.mu.
+func (n *Node) listGroup(group string) *groupList {
+	version, trust := n.view.version(), trustStateOf(n.identity)
+	if g, ok := n.groups.Get(group, keptGroups); ok && g.version == version && g.trust == trust {
+		return g
+	}
+	g, service := &groupList{version: version, trust: trust}, groupService(group)
+	for _, r := range n.collect(n.table.Listed) {
+		claims, isUnfetched := claimsGroup(r, group), service != "" && unfetched(r, service)
+		if claims || isUnfetched {
+			g.records = append(g.records, r)
+		}
+		g.needsFetch = g.needsFetch || isUnfetched && r.Alive()
+		switch {
+		case !claims || !r.Alive():
+		case n.mayEnter(r, group):
+			g.names = append(g.names, r.Name)
+		default:
+			g.excluded = r.Name
+		}
+	}
+	slices.Sort(g.names)
+	g.similar = sync.OnceValue(func() []string { return n.similarTargets(group) })
+	n.groups.Put(group, g, keptGroups)
+	return g
+}
+
 // GroupMembers returns the sorted names of the live members of a group, such as "@workers" or "@role=web". The
 // result may include this node. It omits nodes that this node's policy does not allow in the group.
 //
@@ -123,14 +164,8 @@ func (n *Node) GroupMembers(group string) ([]string, error) {
 	}
 	gap := n.demand.gap(group, "")
 	due, missing := n.catalog.demandAll(group, "")
-	claiming := slices.DeleteFunc(n.live(), func(r *roster.Record) bool { return !claimsGroup(r, group) })
-	var names []string
-	for _, r := range claiming {
-		if n.mayEnter(r, group) {
-			names = append(names, r.Name)
-		}
-	}
-	slices.Sort(names)
+	list := n.listGroup(group)
+	names := slices.Clone(list.names)
 	switch {
 	case n.ended.Load():
 		return nil, n.closedError("lookup " + group)
@@ -141,16 +176,16 @@ func (n *Node) GroupMembers(group string) ([]string, error) {
 	case missing != nil && (len(names) == 0 || time.Now().Before(due) && !n.keepsUpWithServices()):
 		// A pending fetch may still find more group members.
 		return names, missing
-	case len(claiming) == 0:
+	case len(names) == 0 && list.excluded == "":
 		return nil, n.emptyGroupError(group)
 	case len(names) == 0:
-		return nil, &LookupError{Node: group, Err: fmt.Errorf("%w: %w", ErrEmptyGroup, wiring.ExcludedMemberError{Node: claiming[0].Name})}
+		return nil, &LookupError{Node: group, Err: fmt.Errorf("%w: %w", ErrEmptyGroup, wiring.ExcludedMemberError{Node: list.excluded})}
 	}
 	return names, nil
 }
 
 func (n *Node) emptyGroupError(group string) error {
-	e := &LookupError{Node: group, Similar: n.similarTargets(group), Err: ErrEmptyGroup}
+	e := &LookupError{Node: group, Similar: slices.Clone(n.listGroup(group).similar()), Err: ErrEmptyGroup}
 	n.mu.RLock()
 	defer n.mu.RUnlock()
 	e.Refusal = n.refusalIfAloneLocked()
@@ -232,10 +267,15 @@ func (n *Node) GroupsChanged() <-chan struct{} { return n.view.nextChange() }
 func (a nodeAPI) Expected(group string, leftWithin time.Duration) map[string]error {
 	n := a.n
 	expected := make(map[string]error)
-	service := groupService(group)
-	for _, r := range n.collect(n.table.Listed) {
-		unsure := group != "" && service != "" && unfetched(r, service) && !claimsGroup(r, group)
-		inGroup := group == "" || (unsure || claimsGroup(r, group)) && n.mayEnter(r, group)
+	var records []*roster.Record
+	if group == "" {
+		records = n.collect(n.table.Listed)
+	} else {
+		records = n.listGroup(group).records
+	}
+	for _, r := range records {
+		unsure := group != "" && !claimsGroup(r, group)
+		inGroup := group == "" || n.mayEnter(r, group)
 		if inGroup && r.Key != n.key && (r.Status != roster.Left || time.Since(r.Since) <= leftWithin) {
 			n.mu.RLock()
 			expected[r.Name] = n.listedErrorLocked(r.Name)

@@ -290,7 +290,7 @@ func (n *Node) Overdue(service string) map[string]error {
 	if codec.IsGroup(service) {
 		group, service = service, groupService(service)
 	}
-	if group != "" && service == "" { // a tag group needs no fetch
+	if group != "" && !n.listGroup(group).needsFetch {
 		return nil
 	}
 	var late []*roster.Record

@@ -1,0 +1,109 @@
+package cluster
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/parley-mesh/parley/cluster/internal/roster"
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/friend"
+)
+
+// listing returns a node that lists the records and runs no goroutines, so nothing but a call can notice a change.
+func listing(id *identity.Identity, records ...*roster.Record) *Node {
+	self := testRecord("self", 1, 1, Alive)
+	n := &Node{settings: &settings{}, key: self.Key, identity: id, table: roster.NewTable(self.Key, DefaultMaxMembers)}
+	n.demand, n.homes, n.view, n.joiner, n.verifier = newDemand(n), newHomes(n), newView(n), newJoiner(n), newVerifier(n)
+	n.catalog = &catalog{node: n}
+	friend.Own(&n.nodeFriend).n = n
+	n.view.metPeer.Store(true)
+	for _, r := range append(records, self) {
+		n.table.Put(r)
+	}
+	return n
+}
+
+// offering returns the records of count members that have two tags and two services.
+func offering(count int) (records []*roster.Record) {
+	for i := range count {
+		md := codec.Metadata{
+			Name: fmt.Sprint("node", i), Instance: 1,
+			Tags:     map[string]string{"role": "web", "zone": "a"},
+			Services: map[string]string{"unicast-rep": ":7947", fmt.Sprint(GroupService, "pair", i/2): ":7946"},
+		}
+		records = append(records, roster.New(testRecord("", 1, 1, Alive).Addr, nil, md, nil))
+	}
+	return records
+}
+
+func TestGroupCallsDoNotVisitOtherMembers(t *testing.T) {
+	calls := map[string]func(*Node){
+		"GroupMembers":           func(n *Node) { _, _ = n.GroupMembers("@pair0") },
+		"GroupMembers, if empty": func(n *Node) { _, _ = n.GroupMembers("@nobody") },
+		"Expected":               func(n *Node) { friend.Of(n).Expected("@pair0", 0) },
+	}
+	for name, call := range calls {
+		t.Run(name, func(t *testing.T) {
+			n := listing(nil, offering(1000)...)
+			if allocs := testing.AllocsPerRun(10, func() { call(n) }); allocs > 20 {
+				t.Errorf("got %v allocations among 1,000 members, want at most 20", allocs)
+			}
+		})
+	}
+}
+
+func TestGroupMembersReflectsChangesImmediately(t *testing.T) {
+	simulated(t, func(t *testing.T) {
+		w := newPKI(t)
+		id := w.security(t, "self", identity.Leaf{}).Identity
+		n := listing(id, w.record(t, "brief", identity.Leaf{Lifetime: time.Minute}))
+		for _, name := range []string{"failed", "guest", "stolen", "web"} {
+			n.table.Put(w.record(t, name, identity.Leaf{}))
+		}
+		check := func(when string, want ...string) {
+			t.Helper()
+			for range 2 {
+				got, err := n.GroupMembers("@role=web")
+				if !slices.Equal(got, want) || errors.Is(err, ErrEmptyGroup) != (len(want) == 0) {
+					t.Errorf("%s: got %q, %v, want %q", when, got, err, want)
+				}
+				clear(got) // the caller owns the result
+			}
+		}
+		check("at first", "brief", "failed", "guest", "stolen", "web")
+		n.table.Put(n.table.Current("failed").With(roster.Failed))
+		n.view.advance()
+		check("after a failure", "brief", "guest", "stolen", "web")
+		changeIdentity(t, id, identity.FileRevoked, "node:stolen\n")
+		check("after a revocation", "brief", "guest", "web")
+		changeIdentity(t, id, identity.FilePolicy, "node:brief enter @role=web\nnode:web enter @role=web\n")
+		check("after a policy change", "brief", "web")
+		time.Sleep(time.Minute + time.Nanosecond)
+		check("after an expiry", "web")
+		changeIdentity(t, id, identity.FilePolicy, "node:other enter @role=web\n")
+		check("after the last member was excluded")
+	})
+}
+
+func TestCallerOwnsTheResultOfMembers(t *testing.T) {
+	n := listing(nil, offering(2)...)
+	want := fmt.Sprint(n.Members())
+	for _, m := range n.Members() {
+		m.Tags["role"], m.Services["unicast-rep"] = "changed", Endpoint{} // the node itself has no tags or services
+	}
+	if got := fmt.Sprint(n.Members()); got != want {
+		t.Errorf("got  %s\nwant %s", got, want)
+	}
+}
+
+func BenchmarkMembers(b *testing.B) {
+	n := listing(nil, offering(1000)...)
+	b.ReportAllocs()
+	for b.Loop() {
+		n.Members()
+	}
+}
