@@ -70,7 +70,8 @@ type Record struct {
 
 	Verified *atomic.Value // the latest successful check of the certificate in Seal; shared with copies of the record
 
-	hosts *Hosts // allowed service hosts other than Addr; nil allows none
+	hosts        *Hosts // allowed service hosts other than Addr; nil allows none
+	isAllAllowed bool   // the hosts of all Services are allowed, so a lookup need not parse their URLs
 }
 
 // New returns the record of an instance that is alive or leaving. md is the parsed form of raw.
@@ -90,9 +91,10 @@ func New(addr netip.AddrPort, raw []byte, md codec.Metadata, hosts *Hosts) *Reco
 	if md.Leaving {
 		r.Status = Left
 	}
-	r.Services = maps.Clone(md.Services)
+	r.Services, r.isAllAllowed = maps.Clone(md.Services), true
 	for service, endpoint := range md.Services {
 		r.Services[service] = r.url(endpoint)
+		r.isAllAllowed = r.isAllAllowed && r.Allows(r.Services[service])
 	}
 	return r
 }
@@ -178,7 +180,7 @@ func (r *Record) Advertised(service string) string {
 
 // Offer is like Advertised, but returns "" if the host is not allowed.
 func (r *Record) Offer(service string) string {
-	if endpoint := r.Advertised(service); r.Allows(endpoint) {
+	if endpoint := r.Advertised(service); r.isAllAllowed && r.Services[service] != "" || r.Allows(endpoint) {
 		return endpoint
 	}
 	return ""
@@ -187,7 +189,7 @@ func (r *Record) Offer(service string) string {
 // ServiceNames yields the services that r offers at allowed hosts: those in the metadata, then the others sorted.
 func (r *Record) ServiceNames(yield func(string) bool) {
 	for name, endpoint := range r.Services {
-		if r.Allows(endpoint) && !yield(name) {
+		if (r.isAllAllowed || r.Allows(endpoint)) && !yield(name) {
 			return
 		}
 	}

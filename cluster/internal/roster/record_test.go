@@ -4,12 +4,14 @@ import (
 	"errors"
 	"net/netip"
 	"reflect"
+	"slices"
 	"testing"
 	"time"
 
 	"pgregory.net/rapid"
 
 	"github.com/parley-mesh/parley/cluster/internal/wire"
+	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/testutil/property"
 )
 
@@ -104,5 +106,15 @@ func TestInstancesRankByEpochAndThenByNumber(t *testing.T) {
 				t.Errorf("%s outranks %s: got %v, want %v", a.Key, b.Key, got, i > j)
 			}
 		}
+	}
+}
+
+func TestHostsOfMetadataServicesAreCheckedOnce(t *testing.T) {
+	hosts := &Hosts{Any: true}
+	md := codec.Metadata{Name: "a", Services: map[string]string{"far": "tcp://10.9.8.7:1"}}
+	r := New(netip.MustParseAddrPort("10.0.0.1:7946"), nil, md, hosts)
+	hosts.Any = false // a second check would fail
+	if names := slices.Collect(r.ServiceNames); len(names) != 1 || r.Offer("far") == "" {
+		t.Errorf("got services %q and the offer %q, want the service far", names, r.Offer("far"))
 	}
 }
