@@ -139,6 +139,11 @@ func (n *scriptedNode) Recipients(string) map[string]bool {
 	return recipients
 }
 
+func (n *scriptedNode) Lacks(node, _ string) bool {
+	m, ok := n.members[node]
+	return ok && m.behavior.isLive() && !m.behavior.hasMessenger()
+}
+
 func (n *scriptedNode) Expected(group string, _ time.Duration) map[string]error {
 	errs := map[behavior]error{isDown: errDown, unfetched: await.ErrNotFetched}
 	expected := make(map[string]error)

@@ -251,6 +251,31 @@ func (r *changingRoster) Expected(string, time.Duration) map[string]error {
 	return list
 }
 
+func (*changingRoster) Lacks(_, _ string) bool { return false }
+
+type unlistable struct {
+	Gossip
+	t *testing.T
+}
+
+func (g unlistable) Recipients(string) map[string]bool {
+	g.t.Error("the whole cluster was listed")
+	return nil
+}
+
+func TestGroupAudienceDoesNotListTheCluster(t *testing.T) {
+	n := startScripted(t, script{members: map[string]scriptedMember{
+		"full":     {behavior: handles, inGroup: true},
+		"bare":     {behavior: lacksMailbox, inGroup: true},
+		"outsider": {behavior: handles},
+	}})
+	b := &Broadcaster{gossip: unlistable{n, t}, deps: n.all.deps}
+	live, _, err := b.Members("@web")
+	if want := map[string]bool{"full": true, "bare": false}; err != nil || !maps.Equal(live, want) {
+		t.Errorf("got %v and %v, want %v", live, err, want)
+	}
+}
+
 func TestNodeFoundOutsideGroupIsNotUnreached(t *testing.T) {
 	n := startScripted(t, script{selfInGroup: true})
 	n.all.deps.roster = &changingRoster{[]map[string]error{

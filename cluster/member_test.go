@@ -18,6 +18,7 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
@@ -38,6 +39,11 @@ func TestJoinAndFail(t *testing.T) {
 		}
 		if names := slices.Sorted(maps.Keys(nodes[0].Recipients("x"))); !slices.Equal(names, []string{"node2"}) {
 			t.Errorf("got recipients %v, want [node2]", names)
+		}
+		for name, want := range map[string]bool{"node1": false, "node2": true, "node3": false, "unknown": false} {
+			if got := friend.Of(nodes[0]).Lacks(name, "x"); got != want {
+				t.Errorf("Lacks(%q) = %v, want %v", name, got, want)
+			}
 		}
 		if s := nodes[0].Stats(); s.Alive != 2 || s.Failed != 1 || s.Left != 0 {
 			t.Errorf("got stats %+v, want 2 alive, 1 failed, 0 left", s)

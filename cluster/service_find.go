@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"context"
+	"errors"
 
 	"github.com/parley-mesh/parley/internal/auth/access"
 )
@@ -40,4 +41,10 @@ func (n *Node) Recipients(service string) map[string]bool {
 		}
 	}
 	return out
+}
+
+// Lacks reports whether Recipients would list node with the value false.
+func (a nodeAPI) Lacks(node, service string) bool {
+	_, err := a.n.liveMember(node, service)
+	return errors.Is(err, ErrNoService) && (node != a.n.name || a.n.settings.Observer)
 }
