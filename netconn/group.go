@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"math/rand/v2"
 	"slices"
 
@@ -13,7 +14,7 @@ import (
 )
 
 func (n *Network) dialGroup(ctx context.Context, r route, listener string) (*Conn, error) {
-	members, err := n.candidates(ctx, r.target, listener)
+	members, err := n.candidates(ctx, r.target, listener, math.MaxInt)
 	if err != nil {
 		return nil, err
 	}
@@ -42,25 +43,27 @@ func (n *Network) dialGroup(ctx context.Context, r route, listener string) (*Con
 	return c, nil
 }
 
-func (n *Network) candidates(ctx context.Context, group, listener string) ([]string, error) {
-	members, err := await.Fetched(ctx, n.node, group, func() ([]string, error) { return n.providers(group, listener) })
-	if len(members) == 0 {
+// candidates returns the members of group that may offer listener, in random order and with the avoided ones last. It
+// stops looking once it has found enough members that are not avoided.
+func (n *Network) candidates(ctx context.Context, group, listener string, enough int) ([]string, error) {
+	members, err := await.Fetched(ctx, n.node, group, func() ([]string, error) { return n.node.GroupMembers(group) })
+	var preferred, avoided []string
+	for i := 0; i < len(members) && len(preferred) < enough; i++ {
+		j := i + rand.N(len(members)-i)
+		members[i], members[j] = members[j], members[i]
+		switch member := members[i]; {
+		case !n.paths.MayOffer(member, listener):
+		case n.peers.isAvoided(member, listener):
+			avoided = append(avoided, member)
+		default:
+			preferred = append(preferred, member)
+		}
+	}
+	switch {
+	case len(preferred)+len(avoided) > 0:
+		return append(preferred, avoided...), nil
+	case err != nil:
 		return nil, err
 	}
-	rand.Shuffle(len(members), func(i, j int) { members[i], members[j] = members[j], members[i] })
-	preferred, avoided := n.peers.splitAvoided(members, listener)
-	return append(preferred, avoided...), nil
-}
-
-func (n *Network) providers(group, listener string) ([]string, error) {
-	members, err := n.node.GroupMembers(group)
-	if len(members) == 0 {
-		return nil, err
-	}
-	first := members[0]
-	members = slices.DeleteFunc(members, func(member string) bool { return !n.paths.MayOffer(member, listener) })
-	if len(members) == 0 && err == nil {
-		err = &cluster.LookupError{Node: group, Err: fmt.Errorf("%w: %w", cluster.ErrEmptyGroup, reserved(first, listener))}
-	}
-	return members, err
+	return nil, &cluster.LookupError{Node: group, Err: fmt.Errorf("%w: %w", cluster.ErrEmptyGroup, reserved(slices.Min(members), listener))}
 }

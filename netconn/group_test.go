@@ -2,6 +2,7 @@ package netconn_test
 
 import (
 	"maps"
+	"net/http"
 	"slices"
 	"testing"
 	"time"
@@ -84,5 +85,28 @@ func TestGroupDialErrorListsMembers(t *testing.T) {
 		c.Kill("m2")
 		must(t, members["m3"].Cluster.Exit("api"))
 		wantRefused(t, a, "@api", "http", netconn.ErrNoListener, "m1: the node has no such listener (it has echo)", "m2: at ", "connection refused")
+	})
+}
+
+func TestHTTPRequestChecksOneMemberOfItsGroup(t *testing.T) {
+	simulate(t, func(t *testing.T, c *parleytest.Cluster) {
+		a := start(c, "a")
+		checked := a.Net.CountOfferChecks()
+		for _, name := range []string{"b", "c", "d", "e", "f"} {
+			member := start(c, name)
+			go http.Serve(listen(t, member, "http"), http.NotFoundHandler())
+			must(t, member.Enter("api"))
+		}
+		c.Converge()
+		const requests = 20
+		for range requests {
+			response, err := a.HTTPClient().Head("http://~api/")
+			must(t, err)
+			response.Body.Close()
+		}
+		// The first connection to each of the five members checks the whole group.
+		if got, want := checked.Load(), int64(requests+5*5); got > want {
+			t.Errorf("%d requests checked %d members, want at most %d", requests, got, want)
+		}
 	})
 }

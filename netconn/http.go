@@ -124,7 +124,7 @@ func (t *transport) routeOf(req *http.Request) (r route, err error) {
 	if !codec.IsGroup(r.target) {
 		return r, nil
 	}
-	members, err := t.network.candidates(req.Context(), r.target, t.listener)
+	members, err := t.network.candidates(req.Context(), r.target, t.listener, 1)
 	if err != nil {
 		return r, t.network.dialFailed(r.target, t.listener, err)
 	}

@@ -114,16 +114,9 @@ func (p *peers) avoid(node, listener string) {
 	e.avoided[listener] = e.used.Add(avoidTime)
 }
 
-func (p *peers) splitAvoided(members []string, listener string) (preferred, avoided []string) {
+func (p *peers) isAvoided(node, listener string) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	now := time.Now()
-	for _, member := range members {
-		if e := p.byName[member]; e != nil && now.Before(e.avoided[listener]) {
-			avoided = append(avoided, member)
-		} else {
-			preferred = append(preferred, member)
-		}
-	}
-	return preferred, avoided
+	e := p.byName[node]
+	return e != nil && time.Now().Before(e.avoided[listener])
 }
