@@ -43,6 +43,12 @@ type peerInterest struct {
 	nextLeaseEnd time.Time // expiry of the lease that is being fetched
 }
 
+// subscribed is a value in publisher.index. The group distinguishes one peer's selectors that have the same pattern.
+type subscribed struct {
+	peer  *peer
+	group string
+}
+
 func (p *peer) needsFetch() bool { return p.expired || p.renewing || p.mustAck || p.want > p.have }
 
 func (p *peer) subscribesTo(topic string, revision uint64) bool {
@@ -336,48 +342,32 @@ func (x *publisher) installLocked(p *peer, in codec.TopicInterest) error {
 	return nil
 }
 
-func (x *publisher) applyLocked(p *peer, in codec.TopicInterest) error {
-	if in.Since != 0 && len(in.Selectors) == 0 && in.Since == p.have {
-		return p.apply(in) // the index needs no update, as in most lease renewals
-	}
-	x.unindexLocked(p)
-	err := p.apply(in)
-	for s := range p.selectors {
-		x.index.Add(s.pattern, p)
-	}
-	return err
-}
-
-func (x *publisher) unindexLocked(p *peer) {
-	for s := range p.selectors {
-		x.index.Remove(s.pattern, p)
-	}
-}
-
-// apply applies a full or incremental update to the selectors. On error it clears them, so that the next fetch
+// applyLocked applies a full or incremental update to p's selectors. On error it clears them, so that the next fetch
 // requests the full set.
-func (p *peerInterest) apply(in codec.TopicInterest) error {
+func (x *publisher) applyLocked(p *peer, in codec.TopicInterest) error {
 	follows := in.Since == 0 || in.Since == p.have
 	if in.Since == 0 || !follows {
 		// The reply is either the full set, or a delta against a revision that this node does not have.
-		p.clearSelectors()
+		x.clearSelectorsLocked(p)
 	}
 	for _, change := range in.Selectors {
 		s := selector{change.Pattern, change.Group}
 		if p.selectors[s] != 0 {
 			delete(p.selectors, s)
 			p.index.Remove(s.pattern, s)
+			x.index.Remove(s.pattern, subscribed{p, s.group})
 			p.selectorBytes -= s.size()
 		}
 		// A change without a revision is a removal.
 		if change.Revision != 0 {
 			p.selectors[s] = change.Revision
 			p.index.Add(s.pattern, s)
+			x.index.Add(s.pattern, subscribed{p, s.group})
 			p.selectorBytes += s.size()
 		}
 	}
 	if !follows || len(p.selectors) > MaxPatterns || p.selectorBytes > maxInterestBytes {
-		p.clearSelectors()
+		x.clearSelectorsLocked(p)
 		p.expired = true
 		return fmt.Errorf("%w: the subscription update exceeds the quotas, or is out of sequence", errMalformed)
 	}
@@ -386,7 +376,14 @@ func (p *peerInterest) apply(in codec.TopicInterest) error {
 	return nil
 }
 
-func (p *peerInterest) clearSelectors() {
+func (x *publisher) unindexLocked(p *peer) {
+	for s := range p.selectors {
+		x.index.Remove(s.pattern, subscribed{p, s.group})
+	}
+}
+
+func (x *publisher) clearSelectorsLocked(p *peer) {
+	x.unindexLocked(p)
 	p.have = 0
 	p.selectors = make(map[selector]uint64)
 	p.index = pattern.Index[selector]{}

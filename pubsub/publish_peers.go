@@ -46,8 +46,8 @@ type publisher struct {
 	peers     map[instance]*peer
 	peerIDs   instancesByName
 	down      map[*peer]struct{}
-	index     pattern.Index[*peer] // peers by subscribed pattern
-	lacking   map[*peer]time.Time  // peers whose subscriptions Publish is waiting to fetch, and since when
+	index     pattern.Index[subscribed] // peers by subscribed pattern
+	lacking   map[*peer]time.Time       // peers whose subscriptions Publish is waiting to fetch, and since when
 	routes    map[string]*route
 	latest    *route // the most recently used entry of routes, or nil
 	groups    map[string]*groupQueue

@@ -74,8 +74,8 @@ func (p *peer) hasUnknownPatterns() bool { return p.have == 0 && p.offers || p.m
 
 func (x *publisher) candidatesLocked(topic string) map[*peer]struct{} {
 	candidates := make(map[*peer]struct{})
-	for p := range x.index.Matching(topic) {
-		candidates[p] = struct{}{}
+	for s := range x.index.Matching(topic) {
+		candidates[s.peer] = struct{}{}
 	}
 	for p := range x.down {
 		if p.hasUnknownPatterns() {
