@@ -20,6 +20,8 @@ type publisherSearch struct {
 	isRunning bool
 	interrupt context.CancelFunc // cancels the current retry; may be nil
 	declared  uint64             // the latest revision sent to the directory
+	summary   map[string]uint64  // covers the declared patterns; only searchPublishers uses it
+	rebuilt   uint64             // the revision at which summary was last built from all selectors
 
 	changed             map[string]uint64 // the patterns to search for, with the revision that their publishers need
 	requested, finished uint64            // sequence numbers of the latest search requested and the latest one completed
@@ -55,6 +57,7 @@ func summarizePatterns(patterns map[string]uint64) {
 func (x *interest) searchPublishers() {
 	s := &x.search
 	timeouts, retry := newSearchTimeouts(), newBackoff()
+	isFlat := x.deps.directory.View().IsFlat
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	for isRetry := false; s.finished < s.requested && x.ctx.Err() == nil; {
@@ -64,7 +67,7 @@ func (x *interest) searchPublishers() {
 			// until the query to an unresponsive home timed out.
 			s.interrupt = cancel
 		}
-		isRetry = !x.searchOnceLocked(ctx, timeouts.Next())
+		isRetry = !x.searchOnceLocked(ctx, timeouts.Next(), isFlat)
 		x.mu.Unlock()
 		if isRetry {
 			retry.Sleep(ctx)
@@ -81,23 +84,22 @@ func (x *interest) searchPublishers() {
 
 // searchOnceLocked queries the directory and reports whether the response was complete. It releases x.mu during the
 // query.
-func (x *interest) searchOnceLocked(ctx context.Context, timeout time.Duration) bool {
+func (x *interest) searchOnceLocked(ctx context.Context, timeout time.Duration, isFlat bool) bool {
 	s := &x.search
 	request, revision, changed := s.requested, x.revision, s.changed
 	s.changed = make(map[string]uint64)
-	var patterns map[string]uint64
-	if s.declared < revision {
-		s.declared = revision
-		patterns = x.visiblePatternsLocked()
+	mustDeclare := s.declared < revision && !isFlat
+	if mustDeclare {
+		x.updateSummaryLocked()
 	}
 	x.mu.Unlock()
-	if patterns != nil {
-		summarizePatterns(patterns)
-		x.deps.directory.DeclarePatterns(revision, patterns)
+	if mustDeclare {
+		summarizePatterns(s.summary)
+		s.summary = maps.Collect(maps.All(s.summary)) // a map, and its clones, keep the capacity of deleted entries
+		x.deps.directory.DeclarePatterns(revision, maps.Clone(s.summary))
 	}
 	summarizePatterns(changed)
 	result := x.deps.directory.Find(ctx, wiring.TopicQuery{Patterns: slices.Collect(maps.Keys(changed)), Timeout: timeout})
-	isFlat := x.deps.directory.View().IsFlat
 	x.mu.Lock()
 
 	var needed uint64
@@ -133,16 +135,23 @@ func (x *interest) searchOnceLocked(ctx context.Context, timeout time.Duration) 
 	return true
 }
 
-// visiblePatternsLocked returns the patterns that other nodes see, with the revision of the latest subscription to each.
-// x.mu is held.
-func (x *interest) visiblePatternsLocked() map[string]uint64 {
-	patterns := make(map[string]uint64)
-	if !x.isHidden {
-		for s, revision := range x.selectors {
-			patterns[s.pattern] = max(patterns[s.pattern], revision)
+// updateSummaryLocked adds the patterns that other nodes see to the summary, with the revision of the latest
+// subscription to each. x.mu is held.
+//
+// Only a rebuild drops removed patterns. A set that fits in a declaration is rebuilt for every change. A larger set,
+// whose summary matches extra topics anyway, is rebuilt less often, so that the cost of a change stays constant.
+func (x *interest) updateSummaryLocked() {
+	s := &x.search
+	if s.rebuilt == 0 || x.isHidden || uint64(len(x.selectors)) <= (x.revision-s.rebuilt)*wiring.MaxDeclaredPatterns {
+		s.summary, s.rebuilt, s.declared = make(map[string]uint64), x.revision, 0
+	}
+	_, changes := x.changesSinceLocked(s.declared)
+	for _, c := range changes {
+		if !x.isHidden && c.Revision > s.summary[c.Pattern] {
+			s.summary[c.Pattern] = c.Revision
 		}
 	}
-	return patterns
+	s.declared = x.revision
 }
 
 func (x *interest) notifyMatchesLocked(result wiring.TopicResult, revision uint64) {

@@ -1,6 +1,7 @@
 package pubsub
 
 import (
+	"maps"
 	"slices"
 	"time"
 )
@@ -40,4 +41,11 @@ func (t *Topics) AdvanceStamps(d time.Duration) {
 	t.pub.mu.Lock()
 	defer t.pub.mu.Unlock()
 	t.pub.kept.stamp = uint64(time.Now().Add(d).UnixNano())
+}
+
+// DeclaredPatterns returns the sorted patterns that this node last sent to the topic directory. No search may be running.
+func (t *Topics) DeclaredPatterns() []string {
+	t.interest.mu.Lock()
+	defer t.interest.mu.Unlock()
+	return slices.Sorted(maps.Keys(t.interest.search.summary))
 }

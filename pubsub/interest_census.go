@@ -56,7 +56,7 @@ func (t *Topics) selectorsOf(ctx context.Context, node string) ([]codec.TopicSel
 	if node == t.node.Name() && !t.node.IsObserver() {
 		t.interest.mu.Lock()
 		defer t.interest.mu.Unlock()
-		return t.interest.addedSinceLocked(0), nil
+		return t.interest.allSelectorsLocked(), nil
 	}
 	mailbox, err := t.node.Lookup(node, unicast.ServiceRep)
 	if errors.Is(err, cluster.ErrNoService) {
