@@ -1,75 +1,100 @@
-// Command jobs measures stored jobs from a Python producer to a Python worker. It prints Markdown.
+// Command jobs measures stored jobs from a producer process to a worker process. It prints Markdown.
 //
-// Parley is two secured agents with data directories, and the worker is the one member of a group. Beside it are
-// a JetStream work queue and a Redis stream, each one server without TLS. All sync a job before they confirm it.
-// The system "shared" adds a third agent, which hosts a shared outbox.
-// The files are in TMPDIR. METHOD.md says how each system is driven.
+// The system "parley" is two secured agents with data directories, and the worker is the one member of a group.
+// "shared" adds a third agent, which hosts a shared outbox. In "embedded", the producer and the worker are the nodes.
+// They are compared with a JetStream work queue and a Redis stream, each one server without TLS. All sync a job before
+// they acknowledge it. The files are in TMPDIR. METHOD.md describes how each system is driven.
 //
 // Each row has new servers and a warm-up. Then the systems take turns within each round. The tables have the medians
-// of the rounds, and of the ratios within a round. A lost, repeated or damaged job ends the run.
+// of the rounds, and of the ratios within a round. A lost, repeated or damaged job fails the run.
 package main
 
 import (
 	"flag"
 	"log"
+	"os"
+	"slices"
+	"strconv"
+	"strings"
 	"time"
 
 	"github.com/parley-mesh/parley/bench/internal/rig"
+	"github.com/parley-mesh/parley/bench/jobs/roles"
 )
 
-// arrival is how the jobs of a row come.
-type arrival int
-
-const (
-	backlog arrival = iota // all are stored before the worker begins
-	flood                  // each caller stores the next job when its last is confirmed
-	lone                   // the caller pauses after each job
-)
-
-// row is one kind of load.
-type row struct {
-	name, title    string
-	arrival        arrival
-	callers, slots int
-	jobs           int           // in a round
-	work           time.Duration // for which the handler sleeps
-	hasSlowDisk    bool
-}
-
-func (r row) String() string { return r.name }
-
-var rows = []row{
-	{name: "backlog", title: "a backlog, one slot", arrival: backlog, callers: 64, slots: 1, jobs: 1000},
-	{name: "slots", title: "a backlog, four slots, jobs of 10 ms, slow disk", arrival: backlog, callers: 64, slots: 4, jobs: 400,
-		work: 10 * time.Millisecond, hasSlowDisk: true},
-	{name: "many", title: "64 callers and slots", arrival: flood, callers: 64, slots: 64, jobs: 5000},
-	{name: "one", title: "one caller", arrival: flood, callers: 1, slots: 1, jobs: 600},
-	{name: "one-slow", title: "one caller, slow disk", arrival: flood, callers: 1, slots: 1, jobs: 120, hasSlowDisk: true},
-	{name: "lone", title: "a lone job", arrival: lone, callers: 1, slots: 1, jobs: 40},
+// plan is what the flags select.
+type plan struct {
+	rows       []row
+	systems    []system
+	rounds     int
+	clients    language
+	program    string
+	profileDir string
 }
 
 func main() {
 	log.SetFlags(0)
-	rounds := flag.Int("rounds", 5, "how often each measurement is made")
-	scale := flag.Float64("scale", 1, "multiplies the number of jobs in a round")
-	rowNames := flag.String("rows", rig.Names(rows), "to measure")
-	systemNames := flag.String("systems", rig.Names(systems), "to measure")
-	program := flag.String("parley", "", "the program to measure (default: build it)")
-	flag.Parse()
-	if *rounds < 1 {
-		log.Fatalf("-rounds is %d; give at least 1", *rounds)
+	if len(os.Args) == 3 && os.Args[1] == roleCommand {
+		runRole(os.Args[2])
+		return
 	}
-	chosenRows := rig.Choose(rows, *rowNames)
-	chosenSystems := rig.Choose(systems, *systemNames)
-
-	r := rig.New(*program)
+	p := parseFlags()
+	if p.profileDir != "" {
+		dir := rig.Must(os.MkdirTemp("", "bench"))
+		defer os.RemoveAll(dir)
+		p.program = buildWithProfileHook(dir)
+	}
+	r := rig.New(p.program)
 	defer r.Close()
 	var results []result
-	for _, row := range chosenRows {
-		log.Print(row.title)
-		row.jobs = max(1, int(float64(row.jobs)**scale))
-		results = append(results, measureRow(r, row, chosenSystems, *rounds))
+	for _, row := range p.rows {
+		began := time.Now()
+		results = append(results, p.measureRow(r, row))
+		log.Printf("%s with %d bytes took %v", row, row.size, time.Since(began).Round(time.Second))
 	}
 	printRates(results)
+	printRatios(results)
 	printCosts(results)
+}
+
+func parseFlags() (p plan) {
+	flag.IntVar(&p.rounds, "rounds", 5, "how often each measurement is made")
+	scale := flag.Float64("scale", 1, "multiplies the number of jobs in a round")
+	rowNames := flag.String("rows", rig.Names(rows), "to measure")
+	sizeList := flag.String("sizes", "64,4096,262144", "of a job in bytes, for the rows many, one and lone; the others use 64")
+	systemNames := flag.String("systems", rig.Names(systems), "to measure")
+	clients := flag.String("clients", string(goClients), "go, or python, which skips the system embedded and all sizes but 64")
+	flag.StringVar(&p.program, "parley", "", "the program to measure (default: build it)")
+	flag.StringVar(&p.profileDir, "cpuprofile", "", "write a CPU profile of each Parley process to this `directory`")
+	flag.Parse()
+
+	p.rows = sizeRows(rig.Choose(rows, *rowNames), parseSizes(*sizeList), *scale)
+	p.systems = rig.Choose(systems, *systemNames)
+	p.clients = language(*clients)
+	if p.clients == pythonClients {
+		p.rows = slices.DeleteFunc(p.rows, func(r row) bool { return r.size != smallJob })
+		p.systems = slices.DeleteFunc(p.systems, func(s system) bool { return s == embedded })
+	}
+	switch {
+	case p.rounds < 1:
+		log.Fatalf("-rounds is %d; give at least 1", p.rounds)
+	case p.clients != goClients && p.clients != pythonClients:
+		log.Fatalf("-clients is %q; give go or python", p.clients)
+	case len(p.rows) == 0 || len(p.systems) == 0:
+		log.Fatal("-clients python measures only jobs of 64 bytes, and not the system embedded")
+	case p.profileDir != "" && (p.program != "" || p.clients != goClients):
+		log.Fatal("-cpuprofile builds the agent and uses Go clients; omit -parley and -clients")
+	}
+	return p
+}
+
+func parseSizes(list string) (sizes []int) {
+	for field := range strings.SplitSeq(list, ",") {
+		size, err := strconv.Atoi(field)
+		if err != nil || size < roles.MinSize {
+			log.Fatalf("-sizes has %q; give numbers of bytes, each at least %d", field, roles.MinSize)
+		}
+		sizes = append(sizes, size)
+	}
+	return sizes
 }

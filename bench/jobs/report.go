@@ -2,42 +2,60 @@ package main
 
 import "github.com/parley-mesh/parley/bench/internal/figures"
 
+// systemTitles are in the order of systems.
+var systemTitles = []string{"embedded", "agents", "shared outbox", "JetStream", "Redis"}
+
+func printHead(title string) { figures.PrintHead(1, append([]string{title}, systemTitles...)...) }
+
 func printRates(results []result) {
-	figures.PrintHead(1, "jobs a second", "Parley", "shared outbox", "JetStream", "Redis", "ratio to JetStream", "ratio to Redis", "shared to local")
+	printHead("jobs a second")
 	for _, r := range results {
 		if r.arrival == lone {
 			continue // its rate is that of the pauses
 		}
-		ours := r.series(parley, rate)
-		toJetStream := ours.Over(r.series(jetStream, rate)).RatioAndRange()
-		toRedis := ours.Over(r.series(redis, rate)).RatioAndRange()
-		sharedToLocal := r.series(shared, rate).Over(ours).RatioAndRange()
-		r.printRow(r.title, rate, figures.Series.Figure, toJetStream, toRedis, sharedToLocal)
+		r.printRow(r.label(), rate, figures.Series.Figure)
 		if r.work > 0 {
-			r.printRow("the same, as a share of what the slots allow", slotShare, figures.Series.Ratio, "", "", "")
+			r.printRow("the same, as a share of what the slots allow", slotShare, figures.Series.Ratio)
 		}
+	}
+}
+
+func printRatios(results []result) {
+	figures.PrintHead(1, "ratio of rates",
+		"embedded / JetStream", "embedded / Redis", "agents / JetStream", "agents / Redis", "shared / local")
+	for _, r := range results {
+		if r.arrival == lone {
+			continue
+		}
+		ratio := func(a, b system) string { return r.series(a, rate).Over(r.series(b, rate)).RatioAndRange() }
+		figures.PrintRow(r.label(), ratio(embedded, jetStream), ratio(embedded, redis), ratio(parley, jetStream), ratio(parley, redis),
+			ratio(shared, parley))
 	}
 }
 
 func printCosts(results []result) {
-	figures.PrintHead(1, "for each job", "Parley", "shared outbox", "JetStream", "Redis")
+	printHead("for each job")
 	for _, r := range results {
-		if r.hasSlowDisk {
+		if r.disk == countedDisk {
+			r.printRow(r.label()+": syncs", syncs, figures.Series.Figure)
+		}
+		if r.disk != plainDisk {
 			continue // being traced costs CPU
 		}
-		r.printRow(r.title+": servers' CPU, µs", cpu, figures.Series.Figure)
-		r.printRow(r.title+": written to disk, KB", written, figures.Series.Figure)
+		r.printRow(r.label()+": servers' CPU, µs", serverCPU, figures.Series.Figure)
+		r.printRow(r.label()+": CPU with clients, µs", totalCPU, figures.Series.Figure)
+		r.printRow(r.label()+": written to disk, KB", written, figures.Series.Figure)
 		if r.arrival == lone {
-			r.printRow(r.title+": until its handler begins, µs", delay, figures.Series.Figure)
+			r.printRow(r.label()+": until its handler begins, µs", delay, figures.Series.Figure)
 		}
 	}
 }
 
-// printRow prints a quantity for each system, and then further cells.
-func (r result) printRow(title string, q quantity, format func(figures.Series) string, further ...string) {
+// printRow prints a quantity for each system.
+func (r result) printRow(title string, q quantity, format func(figures.Series) string) {
 	cells := []string{title}
 	for _, s := range systems {
 		cells = append(cells, format(r.series(s, q)))
 	}
-	figures.PrintRow(append(cells, further...)...)
+	figures.PrintRow(cells...)
 }

@@ -2,86 +2,93 @@ package main
 
 import (
 	"fmt"
+	"path/filepath"
 
 	"github.com/parley-mesh/parley/bench/internal/rig"
+	"github.com/parley-mesh/parley/bench/jobs/roles"
 )
 
 // system is a queue of stored jobs. Its name is also that in roles.py.
 type system string
 
 const (
+	embedded  system = "embedded" // Parley without agents
 	parley    system = "parley"
 	shared    system = "shared" // Parley with --outbox-at
 	jetStream system = "jetstream"
 	redis     system = "redis"
 )
 
-var systems = []system{parley, shared, jetStream, redis}
+var systems = []system{embedded, parley, shared, jetStream, redis}
 
 func (s system) String() string { return string(s) }
 
-// slowDisk delays each sync of a server by 1 ms. The filter leaves its other system calls untraced.
-var slowDisk = rig.Wrapper{"strace", "--daemonize", "--follow-forks", "--seccomp-bpf", "--output=/dev/null", "-qq",
-	"--trace=fsync,fdatasync", "--inject=fsync,fdatasync:delay_enter=1ms"}
-
-// servers are the processes of a system, and the arguments with which roles.py reaches them.
+// servers are the processes of a system by name, and the settings with which the producer and the worker reach them.
 type servers struct {
-	processes              []*rig.Process
-	forProducer, forWorker []string
+	processes              map[string]*rig.Process
+	forProducer, forWorker roles.Config
 }
 
-func (s system) start(r *rig.Rig, disk rig.Wrapper) servers {
+// wrapperFor returns the wrapper of the named server.
+type wrapperFor func(name string) rig.Wrapper
+
+func (s system) start(r *rig.Rig, wrapper wrapperFor) servers {
 	switch s {
+	case embedded:
+		return prepareNodes(r)
 	case shared:
-		return startSharedAgents(r, disk)
+		return startAgents(r, wrapper, []string{"host", "a", "b"}, "--outbox-at", "host")
 	case jetStream:
-		return startJetStream(r, disk)
+		return startJetStream(r, wrapper)
 	case redis:
-		return startRedis(r, disk)
+		return startRedis(r, wrapper)
 	}
-	return startAgents(r, disk)
+	return startAgents(r, wrapper, []string{"a", "b"})
 }
 
-func startAgents(r *rig.Rig, disk rig.Wrapper) servers {
+// prepareNodes starts no process, because the producer and the worker are the nodes.
+func prepareNodes(r *rig.Rig) servers {
+	identities := r.NewDir()
+	rig.Check(rig.IssueIdentities(identities, "a", "b"))
+	seed, _ := rig.FreeAddr()
+	node := func(name string) roles.Config {
+		identity := filepath.Join(identities, name)
+		return roles.Config{Driver: roles.Embedded, Addr: seed, IsSeed: name == "a", Identity: identity, DataDir: r.NewDir()}
+	}
+	return servers{forProducer: node("a"), forWorker: node("b")}
+}
+
+// startAgents starts the named agents. The producer uses agent a, and the worker uses agent b.
+func startAgents(r *rig.Rig, wrapper wrapperFor, names []string, flags ...string) servers {
 	cluster := r.NewCluster(rig.Secured)
-	sender := cluster.StartAgent(rig.AgentConfig{Name: "a", Flags: []string{"--data-dir", r.NewDir()}, Wrapper: disk})
-	member := cluster.StartAgent(rig.AgentConfig{Name: "b", Flags: []string{"--data-dir", r.NewDir()}, Wrapper: disk})
-	return servers{
-		processes:   []*rig.Process{sender.Process, member.Process},
-		forProducer: []string{sender.Socket, r.Parley()},
-		forWorker:   []string{member.Socket, r.Parley()},
+	processes, configs := make(map[string]*rig.Process), make(map[string]roles.Config)
+	for _, name := range names {
+		agentFlags := append([]string{"--data-dir", r.NewDir()}, flags...)
+		agent := cluster.StartAgent(rig.AgentConfig{Name: name, Flags: agentFlags, Wrapper: wrapper(name)})
+		processes[name] = agent.Process
+		configs[name] = roles.Config{Driver: roles.Agent, Addr: agent.Socket, Program: r.Parley()}
 	}
+	return servers{processes: processes, forProducer: configs["a"], forWorker: configs["b"]}
 }
 
-func startSharedAgents(r *rig.Rig, disk rig.Wrapper) servers {
-	cluster := r.NewCluster(rig.Secured)
-	config := func(name string) rig.AgentConfig {
-		return rig.AgentConfig{Name: name, Flags: []string{"--data-dir", r.NewDir(), "--outbox-at", "host"}, Wrapper: disk}
-	}
-	host := cluster.StartAgent(config("host"))
-	sender := cluster.StartAgent(config("a"))
-	member := cluster.StartAgent(config("b"))
-	return servers{
-		processes:   []*rig.Process{host.Process, sender.Process, member.Process},
-		forProducer: []string{sender.Socket, r.Parley()},
-		forWorker:   []string{member.Socket, r.Parley()},
-	}
-}
+// peerServer is the name of the only server of JetStream or Redis.
+const peerServer = "server"
 
-func startJetStream(r *rig.Rig, disk rig.Wrapper) servers {
+func startJetStream(r *rig.Rig, wrapper wrapperFor) servers {
 	addr, _ := rig.FreeAddr()
 	settings := fmt.Sprintf("jetstream { store_dir: %q, sync_interval: always }", r.NewDir())
-	return oneServer(r.StartNATS(addr, settings, disk), "nats://"+addr)
+	server := r.StartNATS(addr, settings, wrapper(peerServer))
+	return oneServer(server, roles.Config{Driver: roles.JetStream, Addr: "nats://" + addr})
 }
 
-func startRedis(r *rig.Rig, disk rig.Wrapper) servers {
+func startRedis(r *rig.Rig, wrapper wrapperFor) servers {
 	addr, port := rig.FreeAddr()
-	server := r.Start(disk.Wrap(r.Command("redis-server", "--bind", "127.0.0.1", "--port", port, "--dir", r.NewDir(),
+	server := r.Start(wrapper(peerServer).Wrap(r.Command("redis-server", "--bind", "127.0.0.1", "--port", port, "--dir", r.NewDir(),
 		"--save", "", "--appendonly", "yes", "--appendfsync", "always")))
 	server.AwaitOutput("Ready to accept connections")
-	return oneServer(server, "redis://"+addr)
+	return oneServer(server, roles.Config{Driver: roles.Redis, Addr: "redis://" + addr})
 }
 
-func oneServer(server *rig.Process, url string) servers {
-	return servers{processes: []*rig.Process{server}, forProducer: []string{url}, forWorker: []string{url}}
+func oneServer(server *rig.Process, config roles.Config) servers {
+	return servers{processes: map[string]*rig.Process{peerServer: server}, forProducer: config, forWorker: config}
 }
