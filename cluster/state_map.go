@@ -2,10 +2,13 @@ package cluster
 
 import (
 	"context"
+	"encoding"
 	"encoding/json"
+	jsonv2 "encoding/json/v2"
 	"errors"
 	"fmt"
 	"iter"
+	"reflect"
 
 	"github.com/parley-mesh/parley/cluster/internal/lww"
 	"github.com/parley-mesh/parley/internal/await"
@@ -30,6 +33,7 @@ import (
 // not decode as a V, it is logged, [Map.Get] reports it as absent, and iterators and watches skip it.
 type Map[V any] struct {
 	open    *openMap
+	isFlat  bool // see isFlat
 	writing await.KeyedSemaphore[string]
 
 	mapFriend
@@ -49,18 +53,51 @@ func ShareMapWith[V any](n *Node, name string, options MapOptions) (*Map[V], err
 	if err != nil {
 		return nil, err
 	}
-	m := &Map[V]{open: open}
+	m := &Map[V]{open: open, isFlat: isFlat(reflect.TypeFor[V]())}
 	friend.Own(&m.mapFriend).open = open
 	return m, nil
 }
 
 // Get returns the value for key, and reports whether the key is present.
 func (m *Map[V]) Get(key string) (value V, ok bool) {
+	if m.isFlat {
+		decoded, isPresent := m.open.replica.Decoded(key, decodeOrNil[V])
+		if value, ok = decoded.(V); ok || !isPresent {
+			return value, ok
+		}
+	}
 	text, ok := m.open.replica.Get(key)
 	if !ok {
 		return value, false
 	}
 	return m.decode(key, text)
+}
+
+func decodeOrNil[V any](text []byte) any {
+	var value V
+	if json.Unmarshal(text, &value) != nil {
+		return nil
+	}
+	return value
+}
+
+// isFlat reports whether copies of a value of type t share nothing that can be modified, and t is decoded without
+// calling the program's code.
+func isFlat(t reflect.Type) bool {
+	p := reflect.PointerTo(t)
+	if p.Implements(reflect.TypeFor[json.Unmarshaler]()) || p.Implements(reflect.TypeFor[jsonv2.UnmarshalerFrom]()) ||
+		p.Implements(reflect.TypeFor[encoding.TextUnmarshaler]()) {
+		return false
+	}
+	if t.Kind() != reflect.Struct {
+		return t.Kind() == reflect.String || t.Kind() <= reflect.Float64
+	}
+	for field := range t.Fields() {
+		if !isFlat(field.Type) {
+			return false
+		}
+	}
+	return true
 }
 
 func (m *Map[V]) decode(key string, text []byte) (value V, ok bool) {

@@ -61,6 +61,8 @@ func (m *Aged) rewindLocked(now, step uint64) {
 		w.suspendLocked()
 	}
 	m.view = view{}
+	m.decoded.Clear()
+	m.decodedCount.Store(0)
 	m.generations = newGenerations()
 	m.size.Store(0)
 	m.live, m.held = 0, 0

@@ -37,6 +37,9 @@ type Config struct {
 // Replica is one copy of a map. The values that it returns are copies.
 type Replica interface {
 	Get(key string) (value []byte, ok bool)
+	// Decoded is like Get, but returns the result of decode, which it may keep until the key changes. decode runs
+	// under the replica's lock and must not retain text.
+	Decoded(key string, decode func(text []byte) any) (value any, ok bool)
 	Len() int
 	Size() int
 	Prefix(prefix string) iter.Seq2[string, []byte]

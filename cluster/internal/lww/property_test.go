@@ -149,6 +149,10 @@ func (w *world) step(n *node) {
 	w.advance(pick(w, 0, time.Microsecond, time.Second, 30*time.Second))
 	key, value := fmt.Sprint(w.IntN(w.keys)), fmt.Sprint(len(w.writes))
 	w.writes[value] = write{key, n.owner}
+	decoded, isPresent := n.Decoded(key, func(text []byte) any { return string(text) })
+	if text, ok := n.Get(key); ok != isPresent || ok && decoded != string(text) {
+		w.Fatalf("the decoded value is %v, but the key has %q", decoded, text)
+	}
 	switch step := w.IntN(40); {
 	case step < 10:
 		w.send(must(set(n, key, value)))

@@ -69,7 +69,13 @@ type store struct {
 	view
 	live     int // number of keys that have a value
 	watchers []*Watcher
+
+	decoded      sync.Map // results of Decoded, by key; added under the read lock and removed under the write lock
+	decodedCount atomic.Int64
 }
+
+// maxDecoded limits the results that a store keeps for Decoded, because each takes much more memory than its entry.
+const maxDecoded = 1 << 16
 
 func (s *store) beginRead() {
 	if s.refresh != nil {
@@ -83,6 +89,25 @@ func (s *store) Get(key string) (value []byte, ok bool) {
 	defer s.mu.RUnlock()
 	e := s.shown([]byte(key))
 	return bytes.Clone(e.Value), e.Stamp != 0
+}
+
+func (s *store) Decoded(key string, decode func(text []byte) any) (value any, ok bool) {
+	s.beginRead()
+	defer s.mu.RUnlock()
+	if value, ok := s.decoded.Load(key); ok {
+		return value, true
+	}
+	e := s.shown([]byte(key))
+	if e.Stamp == 0 {
+		return nil, false
+	}
+	value = decode(e.Value)
+	if s.decodedCount.Load() < maxDecoded {
+		if _, isKept := s.decoded.LoadOrStore(string(e.Key), value); !isKept {
+			s.decodedCount.Add(1)
+		}
+	}
+	return value, true
 }
 
 func (s *store) Len() int {
@@ -133,6 +158,9 @@ func (s *store) accountLocked(old, e, rival entry) {
 	case after.Stamp == 0:
 		s.live--
 		key = before.Key
+	}
+	if _, wasKept := s.decoded.LoadAndDelete(string(key)); wasKept {
+		s.decodedCount.Add(-1)
 	}
 	for _, w := range s.watchers {
 		w.noteChangeLocked(key, after)
