@@ -3,6 +3,7 @@ package cluster
 import (
 	"errors"
 	"fmt"
+	"reflect"
 	"slices"
 	"testing"
 	"time"
@@ -90,20 +91,66 @@ func TestGroupMembersReflectsChangesImmediately(t *testing.T) {
 }
 
 func TestCallerOwnsTheResultOfMembers(t *testing.T) {
-	n := listing(nil, offering(2)...)
-	want := fmt.Sprint(n.Members())
-	for _, m := range n.Members() {
+	records := offering(2)
+	records[0].HomeList.Homes = []string{"home"}
+	n := listing(nil, records...)
+	members := n.Members()
+	want := fmt.Sprint(members)
+	for _, m := range members {
 		m.Tags["role"], m.Services["unicast-rep"] = "changed", Endpoint{} // the node itself has no tags or services
+		clear(m.Homes)
 	}
+	clear(members)
 	if got := fmt.Sprint(n.Members()); got != want {
 		t.Errorf("got  %s\nwant %s", got, want)
 	}
+}
+
+func TestMembersConvertsAnUnchangedTableOnce(t *testing.T) {
+	n := listing(nil, offering(1000)...)
+	// Copying a member's two maps takes four allocations, and converting its record takes more.
+	const most = 4*1000 + 50
+	if allocs := testing.AllocsPerRun(5, func() { n.Members() }); allocs > most {
+		t.Errorf("got %v allocations among 1,000 members, want at most %d", allocs, most)
+	}
+}
+
+func TestMembersReflectsChangesImmediately(t *testing.T) {
+	records := offering(4)
+	n := listing(nil, records[1:]...)
+	check := func(when string) {
+		t.Helper()
+		n.view.advance()
+		var want []Member
+		for _, r := range n.records() {
+			want = append(want, newMember(r))
+		}
+		if got := n.Members(); !reflect.DeepEqual(got, want) {
+			t.Errorf("%s:\ngot  %v\nwant %v", when, got, want)
+		}
+	}
+	check("at first")
+	n.table.Put(records[0])
+	check("after a join")
+	n.table.Put(records[2].With(roster.Failed))
+	check("after a failure")
+	n.table.Remove(records[1].Key)
+	check("after a removal")
 }
 
 func BenchmarkMembers(b *testing.B) {
 	n := listing(nil, offering(1000)...)
 	b.ReportAllocs()
 	for b.Loop() {
+		n.Members()
+	}
+}
+
+func BenchmarkMembersAfterChange(b *testing.B) {
+	n := listing(nil, offering(1000)...)
+	b.ReportAllocs()
+	for b.Loop() {
+		n.view.advance()
 		n.Members()
 	}
 }
