@@ -14,8 +14,10 @@ import (
 	"github.com/parley-mesh/parley/unicast/internal/peer"
 )
 
-// directTries is the number of members that a job tries before it waits for a reservation.
-const directTries = 2
+const (
+	directTries = 2  // number of members that a job tries before it waits for a reservation
+	idleChoices = 16 // number of idle, healthy members after which the search for a free member stops
+)
 
 // A Queue is a sender's state for one Key: its view of the members, and the waiting jobs. While jobs are waiting, the
 // watch goroutine handles timers and membership changes. s.mu guards the Queue.
@@ -27,6 +29,8 @@ type Queue struct {
 	changed <-chan struct{} // closed when members may be out of date
 	names   []string        // if set, used instead of the Directory's members
 	members []*memberView
+	ranked  []ranked         // the seeds of members; empty until a job has an owner
+	cursor  int              // the position in members at which the search for a free member starts
 	empty   error            // why members is empty
 	emptied time.Time        // when members became empty
 	partial bool             // the member list may be incomplete, because the Directory is still fetching
@@ -93,7 +97,7 @@ func (q *Queue) refreshLocked(now time.Time) {
 	}
 
 	changed := false
-	q.members = make([]*memberView, len(listed.Members))
+	q.members, q.ranked = make([]*memberView, len(listed.Members)), nil
 	for i, m := range listed.Members {
 		w := gone[m.Name]
 		if w != nil && w.Instance == m.Instance {
@@ -167,7 +171,11 @@ func (q *Queue) ownerOfLocked(key string) *memberView {
 	if len(q.members) == 0 {
 		return nil
 	}
-	return q.members[Owner(q.members, key)]
+	for _, w := range q.members[len(q.ranked):] {
+		q.ranked = append(q.ranked, ranked{seed: seedOf(w.Name)})
+	}
+	owner, _ := highest(q.ranked, hashText(key))
+	return q.members[owner]
 }
 
 func (q *Queue) nextOwnerLocked(j *Job, now time.Time) *memberView {
@@ -254,21 +262,37 @@ func (q *Queue) shareLocked(w *memberView, now time.Time) int {
 }
 
 // findFreeLocked returns the best member for j that is believed to be free and has no older job waiting for it, or
-// nil.
+// nil. In a large group, it compares only the next idleChoices idle members, and successive searches rotate.
 func (q *Queue) findFreeLocked(j *Job, now time.Time) *memberView {
 	if j.needsTicket() || j.tries >= directTries {
 		return nil
 	}
 	free := func(w *memberView) bool {
-		return w.believedFree(now) && j.fits(w) && (j.Owned || !q.pausedLocked(w, now)) && q.demandLocked(w, now) == 0
+		return j.fits(w) && w.believedFree(now) && (j.Owned || !q.pausedLocked(w, now)) && q.demandLocked(w, now) == 0
 	}
 	if q.continuesRunLocked(now) && q.usableLocked(q.latest, now) && free(q.latest) {
 		return q.latest
 	}
 	var best *memberView
-	for _, w := range q.members {
-		if q.usableLocked(w, now) && (best == nil || q.compareLocked(w, best) < 0) && free(w) {
-			best = w
+	bestAt, idle := 0, 0
+	for i := range q.members {
+		at := (q.cursor + i) % len(q.members)
+		w := q.members[at]
+		if j.Owned && w != j.owner && !w.down {
+			continue // an unreachable member is still visited, because usableLocked starts its probe
+		}
+		if !q.usableLocked(w, now) || !free(w) {
+			continue
+		}
+		if best == nil || q.compareLocked(w, best) < 0 {
+			best, bestAt = w, at
+		}
+		if w.inFlight == 0 && !q.isSlowLocked(w) {
+			idle++
+		}
+		if idle == idleChoices {
+			q.cursor = bestAt + 1
+			break
 		}
 	}
 	return best

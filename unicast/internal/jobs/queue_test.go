@@ -3,6 +3,8 @@ package jobs
 import (
 	"context"
 	"errors"
+	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 	"sync/atomic"
@@ -258,4 +260,122 @@ func TestRejectedJobWaitsForAReservation(t *testing.T) {
 			g.Errorf("the job needed %d attempts, want 2", n)
 		}
 	})
+}
+
+// joinMany adds n members, named by their positions, and returns the Queue that run uses.
+func (g *fakeGroup) joinMany(n, slots int) *Queue {
+	for i := range n {
+		g.join(strconv.Itoa(i), slots)
+	}
+	q := g.queue("topic")
+	g.Cleanup(q.Release)
+	return q
+}
+
+// begin assigns a job to a member without sending it.
+func (g *fakeGroup) begin(q *Queue, j Job) *Attempt {
+	g.Helper()
+	if err := q.Next(&j, g.waitAMinute); err != nil {
+		g.Fatal(err)
+	}
+	return &j.Attempt
+}
+
+func TestSearchForAFreeMemberStopsEarly(t *testing.T) {
+	withGroup(t, func(g *fakeGroup) {
+		q := g.joinMany(1000, 1)
+		g.begin(q, Job{})
+		// The search probes every unreachable member that it visits.
+		far := q.members[100]
+		far.down = true
+		g.begin(q, Job{})
+		q.s.mu.Lock()
+		defer q.s.mu.Unlock()
+		if far.probing {
+			g.Error("the search visited 100 idle members")
+		}
+	})
+}
+
+func TestLargeGroupGetsEqualShares(t *testing.T) {
+	withGroup(t, func(g *fakeGroup) {
+		g.joinMany(100, 1)
+		g.runSeries(300, Job{})
+		for name := range g.workers {
+			g.wantHandled(name, 3)
+		}
+
+		// A frequent key does not attract the other jobs to the neighbors of its owner.
+		for range 990 {
+			g.runSeries(1, Job{Owned: true, OwnerKey: "key"})
+			g.runSeries(1, Job{})
+		}
+		delete(g.workers, g.members[Owner(g.members, "key")].Name)
+		for name := range g.workers {
+			g.wantHandled(name, 13)
+		}
+	})
+}
+
+func TestOnlyIdleMemberOfALargeGroupIsFound(t *testing.T) {
+	withGroup(t, func(g *fakeGroup) {
+		q := g.joinMany(100, 10)
+		var attempts []*Attempt
+		for range 100 {
+			attempts = append(attempts, g.begin(q, Job{}))
+		}
+		for _, a := range slices.Backward(attempts) {
+			q.Finish(a, &Result{Verdict: Answered, Capacity: 10})
+			if got := g.begin(q, Job{}).Member(); got != a.Member() {
+				g.Fatalf("the job went to %s, want the idle member %s", got, a.Member())
+			}
+		}
+	})
+}
+
+func TestOwnersAreHashedOncePerMembership(t *testing.T) {
+	withGroup(t, func(g *fakeGroup) {
+		q := g.joinMany(20, 1)
+		check := func(when string) {
+			g.Helper()
+			for i := range 100 {
+				key := strconv.Itoa(i)
+				a := g.begin(q, Job{Owned: true, OwnerKey: key})
+				if got, want := slices.Index(q.members, a.to), Owner(g.members, key); got != want {
+					g.Fatalf("%s: key %s went to member %d, want %d", when, key, got, want)
+				}
+			}
+		}
+		check("at first")
+		g.leave("3")
+		g.join("new", 1)
+		check("after a member was replaced")
+		for _, w := range q.members {
+			w.Name += "?" // changes the owners if the names are hashed again
+		}
+		check("without a membership change")
+	})
+}
+
+// BenchmarkCall measures the Queue's share of a call to an idle group.
+func BenchmarkCall(b *testing.B) {
+	for _, size := range []int{2, 1000} {
+		for _, owned := range []bool{false, true} {
+			b.Run(fmt.Sprintf("members=%d/owned=%t", size, owned), func(b *testing.B) {
+				g := &fakeGroup{workers: make(map[string]*fakeMember)}
+				for i := range size {
+					g.join(fmt.Sprint("worker-", i), 1)
+				}
+				q := NewSender(Config{Host: g}).Queue(Key{Group: "workers"})
+				for b.Loop() {
+					j := Job{Owned: owned, OwnerKey: "key"}
+					if err := q.Next(&j, nil); err != nil {
+						b.Fatal(err)
+					}
+					q.Finish(&j.Attempt, &Result{Verdict: Answered, Capacity: 1})
+					q.latest = nil // prevents a run, as a real round trip of a millisecond would
+				}
+			})
+		}
+	}
 }

@@ -63,16 +63,16 @@ func (r Ranking) Owner(key string) (string, error) {
 	hash := hashText(key)
 	owner, weight := highest(r.members, hash)
 	if rival, rivalWeight := highest(r.overdue, hash); rivalWeight > weight {
-		return "", ownerUnknown(rival.overdue)
+		return "", ownerUnknown(r.overdue[rival].overdue)
 	}
-	return owner.name, nil
+	return r.members[owner].name, nil
 }
 
-func highest(nodes []ranked, hash uint64) (node *ranked, weight uint64) {
+func highest(nodes []ranked, hash uint64) (index int, weight uint64) {
 	for i := range nodes {
-		if w := mix(hash ^ nodes[i].seed); node == nil || w > weight {
-			node, weight = &nodes[i], w
+		if w := mix(hash ^ nodes[i].seed); w > weight {
+			index, weight = i, w
 		}
 	}
-	return node, weight
+	return index, weight
 }
