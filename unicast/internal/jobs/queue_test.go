@@ -357,6 +357,19 @@ func TestOwnersAreHashedOncePerMembership(t *testing.T) {
 	})
 }
 
+func TestLoneWaitingJobDoesNotSortTheMembers(t *testing.T) {
+	withGroup(t, func(g *fakeGroup) {
+		q := g.joinMany(1000, 0)
+		go g.run(Job{Costly: true}, "", 0)
+		sleep(2 * memberRTT)
+		q.s.mu.Lock()
+		defer q.s.mu.Unlock()
+		if allocs := testing.AllocsPerRun(10, func() { q.scheduleLocked(time.Now()) }); q.total != 1 || allocs > 0 {
+			g.Errorf("got %v allocations with %d waiting jobs, want 0 with 1", allocs, q.total)
+		}
+	})
+}
+
 // BenchmarkCall measures the Queue's share of a call to an idle group.
 func BenchmarkCall(b *testing.B) {
 	for _, size := range []int{2, 1000} {

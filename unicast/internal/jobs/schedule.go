@@ -65,7 +65,7 @@ func (q *Queue) scheduleLocked(now time.Time) {
 
 // joinWaitListsLocked joins the waiting lists of the best members, and of every member that owns a waiting job.
 func (q *Queue) joinWaitListsLocked(now time.Time) {
-	var candidates []*memberView
+	var best *memberView
 	standing := 0
 	for _, w := range q.members {
 		if q.demandLocked(w, now) == 0 {
@@ -74,21 +74,30 @@ func (q *Queue) joinWaitListsLocked(now time.Time) {
 		q.reviewSharingLocked(w, now)
 		if w.waitQueue != nil {
 			standing++
-		} else if q.usableLocked(w, now) {
-			candidates = append(candidates, w)
+		} else if q.usableLocked(w, now) && (best == nil || q.compareLocked(w, best) < 0) {
+			best = w
 		}
 	}
-	if len(candidates) == 0 {
+	if best == nil {
 		return
 	}
-	slices.SortFunc(candidates, q.compareLocked)
-	missing := q.widthLocked(BoundRTT(candidates[0].RTT), now) - standing
-	for _, w := range candidates {
-		if (missing <= 0 && w.pinned == 0) || q.demandLocked(w, now) == 0 {
-			// The Queue is in enough waiting lists, or an earlier candidate has just taken the jobs.
-			continue
+	missing := q.widthLocked(BoundRTT(best.RTT), now) - standing
+	needed := func(w *memberView) bool {
+		return (missing > 0 || w.pinned > 0) && w.waitQueue == nil && q.demandLocked(w, now) > 0 && q.usableLocked(w, now)
+	}
+	if needed(best) && q.joinWaitListLocked(best, now) {
+		missing--
+	}
+	// The best member is often enough, and then there is nothing to sort.
+	var others []*memberView
+	for _, w := range q.members {
+		if w != best && needed(w) {
+			others = append(others, w)
 		}
-		if q.joinWaitListLocked(w, now) {
+	}
+	slices.SortFunc(others, q.compareLocked)
+	for _, w := range others {
+		if needed(w) && q.joinWaitListLocked(w, now) { // an earlier member may have taken the jobs
 			missing--
 		}
 	}
