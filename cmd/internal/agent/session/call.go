@@ -67,7 +67,7 @@ func (s *session) deliver(f *frame.FromClient) error {
 }
 
 func (c *clientCall) runInPool(ctx context.Context, cancel context.CancelFunc, d api.Delivery) {
-	c.goroutinePool.run(func() { c.run(ctx, cancel, d) })
+	c.goroutines.Go(func() { c.run(ctx, cancel, d) })
 }
 
 func (c *clientCall) runInLane(ctx context.Context, cancel context.CancelFunc, d api.Delivery) {
@@ -95,7 +95,7 @@ func (c *clientCall) store(ctx context.Context, cancel context.CancelFunc, d api
 	placed := make(chan struct{})
 	place := sync.OnceFunc(func() { close(placed) })
 	d.Put.OnQueued = place
-	c.goroutinePool.run(func() {
+	c.goroutines.Go(func() {
 		defer place()
 		c.run(ctx, cancel, d)
 	})

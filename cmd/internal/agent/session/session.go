@@ -53,10 +53,10 @@ type session struct {
 	abandoning sync.Once
 	unwritten  map[frame.Ref]int
 
-	heartbeat     heartbeat
-	holder        *holder
-	work          work
-	goroutinePool goroutinePool
+	heartbeat  heartbeat
+	holder     *holder
+	work       work
+	goroutines *await.Pool // for storing and broadcasting; bounded by the limit on calls
 }
 
 // Serve runs the protocol on conn until the client disconnects or the server closes, and then closes conn. It returns
@@ -79,7 +79,7 @@ func Serve(ctx context.Context, conn Conn, cfg Config) {
 	}
 	s.holder = newHolder(&s.heartbeat)
 	s.heartbeat.wanted = make(chan struct{}, 1)
-	s.goroutinePool.tasks = make(chan func())
+	s.goroutines = await.NewPool()
 	s.lanes.init(s)
 	s.jobs = jobs{waits: make(map[frame.Ref]context.CancelFunc), largeSlot: make(chan struct{}, 1)}
 
@@ -114,7 +114,7 @@ func Serve(ctx context.Context, conn Conn, cfg Config) {
 	s.endUpload()
 	s.work.close()
 	s.work.await()
-	s.goroutinePool.close()
+	s.goroutines.Close()
 	s.lanes.logLosses()
 }
 
