@@ -3,6 +3,7 @@ package codec
 import (
 	"encoding/binary"
 	"fmt"
+	"slices"
 	"time"
 )
 
@@ -39,6 +40,10 @@ func (j *OutboxJob) Append(dst []byte) ([]byte, error) {
 	}
 	if j.flags().Strict {
 		acks |= jobStrict
+	}
+	if j.Item != nil {
+		const usualOverhead = 96
+		dst = slices.Grow(dst, usualOverhead+16*len(j.Acks)+len(j.Item.Topic)+len(j.Item.Body))
 	}
 	b := append(append(dst, Version, acks), j.ID[:]...)
 	b = append64(b, j.Seq, j.Attempt, j.Instance)

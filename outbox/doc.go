@@ -194,5 +194,5 @@
 package outbox
 
 // The node_*.go files deliver messages to one node, and the group_*.go files to a group. node_deliver.go and
-// group_task.go compute the backoff after a failure. node_answer.go and group_assignment.go turn a message that keeps
+// group_record.go compute the backoff after a failure. node_answer.go and group_assignment.go turn a message that keeps
 // failing into a dead letter. The receiving side is in internal/inbox.

@@ -1,9 +1,11 @@
 package outbox
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"log/slog"
+	"runtime"
 	"slices"
 	"time"
 
@@ -12,8 +14,22 @@ import (
 	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
-// maxCommitDelay limits store.CommitDelay, and therefore how much it can delay the start of a job.
-const maxCommitDelay = 3 * time.Millisecond
+const (
+	// maxCommitDelay limits store.CommitDelay, and therefore how much it can delay the start of a job.
+	maxCommitDelay = 3 * time.Millisecond
+
+	// maxRideDelay is how long an op waits for a commit that is needed anyway.
+	maxRideDelay = 100 * time.Millisecond
+)
+
+// patience determines how long an op may be delayed, so that it can share a commit.
+type patience uint8
+
+const (
+	urgent  patience = iota
+	canWait          // see store.CommitDelay
+	canRide          // up to maxRideDelay, but only while nobody observes the Outbox; see Outbox.hurryLocked
+)
 
 // An op is one queued change to the file. Any goroutine may submit an op. The committing goroutine
 // (Outbox.commitLoop) applies all waiting ops in one transaction, so that they share a disk sync.
@@ -26,7 +42,11 @@ type op struct {
 	extraSize int64
 	apply     func(c *change) error // must not change anything if it returns an error
 
-	canWait     bool // the op may be delayed to share a commit; see store.CommitDelay
+	// then, if set, gets the op's result instead of a waiting goroutine. It runs on the committing goroutine, with no
+	// lock held, and must not block.
+	then func(error)
+
+	patience    patience
 	outgrowsJob bool // the op stores a result that is larger than the job plus jobGrowth
 }
 
@@ -44,6 +64,9 @@ type change struct {
 
 	ended       []ID // IDs of the jobs that this change finishes
 	foundDamage bool
+	isDurable   bool // the commit has succeeded without doubt
+
+	favorites map[groupTopic]*favorite // see assignAhead
 
 	// These are deltas to the Outbox fields of the same names.
 	unqueued unqueuedCounts
@@ -193,15 +216,56 @@ func (o *Outbox) submit(p *op) error {
 	}
 	if p.size > 0 {
 		if err := o.mayReserveLocked(p.node, p.size); err != nil {
+			o.hurryLocked() // finished jobs may be about to free space
 			return err
 		}
 	}
 	o.reserved += p.size
-	o.ops = append(o.ops, p)
-	if !p.canWait || len(o.ops) == 1 {
+	o.queueOpLocked(p)
+	return nil
+}
+
+// start queues ops for the same commit, and does not wait for it. Each must have a then function and no size.
+func (o *Outbox) start(ops ...*op) {
+	o.mu.Lock()
+	closed := o.closed
+	if !closed {
+		for _, p := range ops {
+			o.queueOpLocked(p)
+		}
+	}
+	o.mu.Unlock()
+	if closed {
+		for _, p := range ops {
+			p.then(ErrClosed)
+		}
+	}
+}
+
+// o.mu is held.
+func (o *Outbox) queueOpLocked(p *op) {
+	if len(o.ops) == 0 {
+		o.opsSince = time.Now()
+	}
+	if len(o.ops) == 0 || p.patience < o.ops[len(o.ops)-1].patience {
 		await.Signal(o.wake)
 	}
-	return nil
+	o.ops = append(o.ops, p)
+}
+
+// hurryLocked stops the queued ops from waiting for a ride, because a caller is interested in their effect. o.mu is
+// held.
+func (o *Outbox) hurryLocked() {
+	if len(o.ops) > 0 && o.ops[0].patience == canRide {
+		o.ops[0].patience = canWait
+		await.Signal(o.wake)
+	}
+}
+
+func (o *Outbox) hurry() {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	o.hurryLocked()
 }
 
 // awaitOp waits for the result of a submitted op. If ctx is done first, it withdraws the op unless its commit has
@@ -235,17 +299,20 @@ func (o *Outbox) commitLoop() {
 				reclaimAt = time.Now().Add(backoff.Next())
 			}
 		}
-		if !delay.HasElapsed() && o.allOpsCanWait() {
-			delay.Await(o.wake)
+		if due := o.commitTime(&delay); time.Now().Before(due) {
+			store.AwaitTime(due, o.wake)
 			continue
 		}
 		ops, closed := o.takeOps()
 		switch {
 		case len(ops) > 0:
 			waited := o.pending > 0
-			begun, canWait := time.Now(), slices.ContainsFunc(ops, func(p *op) bool { return p.canWait })
+			begun, couldWait := time.Now(), slices.ContainsFunc(ops, func(p *op) bool { return p.patience != urgent })
 			o.commitTogether(ops)
-			if canWait {
+			if len(ops) > 1 {
+				runtime.Gosched() // lets the callers that have just been answered join the next commit
+			}
+			if couldWait {
 				delay.Committed(begun)
 			}
 			// The queues are now empty, so a reclaim that failed earlier may succeed.
@@ -269,10 +336,21 @@ func (o *Outbox) commitLoop() {
 	}
 }
 
-func (o *Outbox) allOpsCanWait() bool {
+// commitTime returns when the queued ops must be committed, or the zero time if they cannot wait or there are none.
+func (o *Outbox) commitTime(delay *store.CommitDelay) time.Time {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	return len(o.ops) > 0 && !slices.ContainsFunc(o.ops, func(p *op) bool { return !p.canWait })
+	least := canRide
+	for _, p := range o.ops {
+		least = min(least, p.patience)
+	}
+	switch {
+	case len(o.ops) == 0 || least == urgent || o.closed:
+		return time.Time{}
+	case least == canRide && o.flushes == 0 && len(o.watched) == 0:
+		return o.opsSince.Add(maxRideDelay)
+	}
+	return delay.Until
 }
 
 func (o *Outbox) takeOps() (ops []*op, closed bool) {
@@ -337,10 +415,17 @@ func (o *Outbox) finish(ops []*op, err error) {
 		store.LogWriteError(o.log.Error, o.quiet, err, slog.Int("changes", len(ops)))
 	}
 	o.mu.Lock()
-	defer o.mu.Unlock()
 	for _, p := range ops {
 		o.reserved -= p.size
-		p.Finish(err)
+		if p.then == nil {
+			p.Finish(err)
+		}
+	}
+	o.mu.Unlock()
+	for _, p := range ops {
+		if p.then != nil {
+			p.then(cmp.Or(err, p.Err))
+		}
 	}
 }
 
@@ -365,6 +450,7 @@ func (o *Outbox) commit(fn func(*change) error) error {
 	})
 	if committed {
 		o.count(&o.stats.Commits, 1)
+		c.isDurable = err == nil
 		c.apply()
 	}
 	if o.isDeposed(err) {

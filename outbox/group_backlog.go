@@ -35,6 +35,8 @@ type topicState struct {
 	rejectedSince time.Time   // time of the first of those deferrals
 	backoffTimer  *time.Timer // non-nil while the whole topic is backing off
 	backoff       await.Backoff
+
+	lastBatch chan struct{} // closed when the latest batch has been sent; nil before the first
 }
 
 type topicKey struct {
@@ -85,15 +87,20 @@ func (p *pool) topicStateLocked(key topicKey) *topicState {
 }
 
 func (ts *topicState) backlogOf(m dueMessage, avoid []string) *backlog {
-	key := backlogKey{strings.Join(slices.Sorted(slices.Values(avoid)), " "), m.crashSensitive, m.crashes.needsIsolation(), m.awaited}
+	avoid = slices.Clone(avoid)
+	slices.Sort(avoid)
+	key := backlogKey{strings.Join(avoid, " "), m.crashSensitive, m.crashes.needsIsolation(), m.awaited}
 	if ts.backlogs[key] == nil {
-		ts.backlogs[key] = &backlog{key: key, topicState: ts, avoid: slices.Clone(avoid)}
+		ts.backlogs[key] = &backlog{key: key, topicState: ts, avoid: avoid}
 	}
 	return ts.backlogs[key]
 }
 
 // o.mu is held.
-func (p *pool) pushLocked(b *backlog, m dueMessage) { p.insertLocked(b, len(b.messages), m) }
+func (p *pool) pushLocked(b *backlog, m dueMessage) {
+	p.insertLocked(b, len(b.messages), m)
+	p.offerLocked(b)
+}
 
 // putBackLocked returns a message to its original position in b, after a busy member has rejected it. o.mu is held.
 func (p *pool) putBackLocked(b *backlog, m dueMessage) {
@@ -102,13 +109,13 @@ func (p *pool) putBackLocked(b *backlog, m dueMessage) {
 		at++
 	}
 	p.insertLocked(b, at, m)
+	p.offerLocked(b)
 }
 
 func (p *pool) insertLocked(b *backlog, at int, m dueMessage) {
 	b.messages = slices.Insert(b.messages, at, m)
 	b.bytes += m.size
 	p.due++
-	p.offerLocked(b)
 }
 
 // offerLocked tells the feed of b how many messages may be sent now. o.mu is held.
@@ -181,15 +188,18 @@ func (p *pool) promoteAwaited() {
 	}
 }
 
+func feedConfig(group, topic string, pull func(take func() []wiring.Claim)) wiring.FeedConfig {
+	return wiring.FeedConfig{Group: group, Topic: topic, Reserved: protocol.TopicOutboxJob, PullStored: pull}
+}
+
 func (p *pool) openFeedLocked(b *backlog) {
 	if b.supply != nil {
 		return
 	}
 	s := new(openFeed)
-	s.feed = p.o.groups.Feed(wiring.FeedConfig{
-		Group: p.q.node, Topic: b.topicState.topic, Reserved: protocol.TopicOutboxJob, Avoid: p.avoidedByLocked(b), Stored: true, NotAhead: b.key.crashSensitive,
-		Pull: func(claim wiring.Claim) { p.pull(b, s, claim) },
-	})
+	cfg := feedConfig(p.q.node, b.topicState.topic, func(take func() []wiring.Claim) { p.pull(b, s, take) })
+	cfg.Avoid, cfg.NotAhead = p.avoidedByLocked(b), b.key.crashSensitive
+	s.feed = p.o.groups.Feed(cfg)
 	b.supply = s
 	p.feeds++
 }
@@ -217,37 +227,6 @@ func (p *pool) refreshLocked(ts *topicState) {
 		b.blocked = false
 		p.offerLocked(b)
 	}
-}
-
-// pull sends the oldest message of b to a member that has reserved a slot. Choosing the message this late makes
-// messages start in order, whichever member becomes free first.
-func (p *pool) pull(b *backlog, s *openFeed, claim wiring.Claim) {
-	o := p.o
-	o.mu.Lock()
-	var t *task
-	s.offered--
-	if !p.ended && p.freeTasksLocked(b) > 0 && (!b.key.suspect || p.admitSuspectLocked(claim.Member())) {
-		t = p.bindOldestLocked(b)
-	}
-	p.refreshLocked(b.topicState)
-	if t == nil {
-		o.mu.Unlock()
-		return
-	}
-	member := claim.Member() // call this under the lock, so that the member receives the messages in backlog order
-	endIsolation := t.beginIsolationLocked(member)
-	o.tasks.Add(1) // cannot race with Wait, because Close is still waiting for the pool's goroutine
-	o.mu.Unlock()
-	defer o.tasks.Done()
-
-	finish := t.send(claim)
-	// Finish in a separate goroutine, because the Messenger, which called pull, may close first.
-	o.tasks.Go(func() {
-		await.GrowStack()
-		finish()
-		t.end()
-		endIsolation()
-	})
 }
 
 // o.mu is held.

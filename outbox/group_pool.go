@@ -53,7 +53,8 @@ type pool struct {
 	scanned   uint64 // every message up to this sequence number is in a backlog, or has a task or a retry
 	due       int    // messages in all backlogs
 	topics    map[topicKey]*topicState
-	blocked   []*backlog // FIFO of backlogs that are waiting for task or feed capacity
+	blocked   []*backlog        // FIFO of backlogs that are waiting for task or feed capacity
+	grown     map[*backlog]bool // backlogs that the current scan has extended
 	feeds     int
 	tasks     int
 	bound     map[uint64]*task  // by sequence number
@@ -67,7 +68,10 @@ type pool struct {
 
 func (o *Outbox) deliverToGroup(q *queue) {
 	ctx, cancel := context.WithCancel(o.delivering)
-	p := &pool{o: o, q: q, ctx: ctx, topics: make(map[topicKey]*topicState), bound: make(map[uint64]*task), retries: make(map[uint64]*retry)}
+	p := &pool{
+		o: o, q: q, ctx: ctx, topics: make(map[topicKey]*topicState), grown: make(map[*backlog]bool),
+		bound: make(map[uint64]*task), retries: make(map[uint64]*retry),
+	}
 	defer p.end()
 	defer cancel()
 	o.mu.Lock()
@@ -75,13 +79,20 @@ func (o *Outbox) deliverToGroup(q *queue) {
 	o.mu.Unlock()
 	changed := o.groups.GroupsChanged()
 	members := p.updateMembers(nil)
+	var review <-chan time.Time
 	for o.shouldContinue(q) {
 		var retry <-chan time.Time
 		if err := p.scan(); err != nil && !o.isDeposed(err) {
 			o.quiet.Error("the queue of a group cannot be read", slog.String("group", q.node), slog.Any("err", err))
 			retry = time.After(noReplyBackoff.Max)
 		}
+		if review == nil && o.hasUnsent() {
+			review = time.After(unsentTime)
+		}
 		select {
+		case <-review:
+			review = nil
+			p.unassignOverdue()
 		case <-changed:
 			changed = o.groups.GroupsChanged()
 			members = p.updateMembers(members)
@@ -120,11 +131,15 @@ func (p *pool) updateMembers(known []string) []string {
 // scan reads a page of new messages into backlogs, and resumes the attempts that were in flight before Open.
 func (p *pool) scan() error {
 	o := p.o
+	defer p.offerScanned()
 	o.mu.Lock()
 	if uint64(p.due) > 2*p.q.state.count+scanPage { // most messages in the backlogs were removed or have expired
 		p.startOverLocked()
 	}
 	last := p.q.state.next - 1 // later records may be readable before they are synced
+	for u := o.unsent[ID{p.q.node, p.scanned + 1}]; u != nil; u = o.unsent[ID{p.q.node, p.scanned + 1}] {
+		p.addLocked(p.scanned+1, &u.message, u.size, assignment{})
+	}
 	o.mu.Unlock()
 	if p.scanned == last {
 		return nil
@@ -132,8 +147,7 @@ func (p *pool) scan() error {
 	return o.view(func(tx kv.Tx) error {
 		n := 0
 		for s := range records(tx, p.q.node, store.SeqKey(p.scanned+1)) {
-			id := s.ID
-			if id.Seq > last {
+			if s.Seq > last {
 				break
 			}
 			if n == scanPage {
@@ -142,16 +156,27 @@ func (p *pool) scan() error {
 			}
 			n++
 			r, _ := s.decode() // a damaged record is dead-lettered by its task
-			a := readAssignment(tx, id)
-			p.add(dueMessage{
-				seq: id.Seq, jobID: cmp.Or(r.jobID, id.Seq), size: len(s.value), result: r.result,
-				crashSensitive: o.isCrashSensitive(&r, a), crashes: a.crashes,
-			}, &r, a)
-			p.scanned = id.Seq
+			a := readAssignment(tx, s.ID)
+			o.mu.Lock()
+			if o.unsent[s.ID] != nil {
+				a = assignment{}
+			}
+			p.addLocked(s.Seq, &r, len(s.value), a)
+			o.mu.Unlock()
 		}
 		p.scanned = last
 		return nil
 	})
+}
+
+// offerScanned offers the messages of a scan all at once, so that they can share a ticket and a batch.
+func (p *pool) offerScanned() {
+	p.o.mu.Lock()
+	defer p.o.mu.Unlock()
+	for b := range p.grown {
+		p.offerLocked(b)
+	}
+	clear(p.grown)
 }
 
 // startOverLocked empties all backlogs, so that the following scans refill them with the remaining messages. o.mu is
@@ -168,9 +193,13 @@ func (p *pool) startOverLocked() {
 	}
 }
 
-func (p *pool) add(m dueMessage, r *record, a assignment) {
-	p.o.mu.Lock()
-	defer p.o.mu.Unlock()
+// addLocked adds a scanned message to the pool. size is that of its encoded record. o.mu is held.
+func (p *pool) addLocked(seq uint64, r *record, size int, a assignment) {
+	p.scanned = seq
+	m := dueMessage{
+		seq: seq, jobID: cmp.Or(r.jobID, seq), size: size, result: r.result,
+		crashSensitive: p.o.isCrashSensitive(r, a), crashes: a.crashes,
+	}
 	known := p.retries[m.seq]
 	if p.bound[m.seq] != nil || known != nil && known.timer != nil {
 		return // already being processed; seen again after startOverLocked
@@ -180,12 +209,8 @@ func (p *pool) add(m dueMessage, r *record, a assignment) {
 	case a.member != "": // resume an attempt that was in flight; only its member knows the outcome
 		t := p.newTaskLocked(m, p.topicStateLocked(topicKey{r.topic, false}))
 		t.at, t.since, t.resumed = newAttempt(m.seq, r, a), time.Now(), true
-		endIsolation := t.beginIsolationLocked(a.member)
-		p.o.tasks.Go(func() {
-			t.conclude(codec.OutboxResult{State: codec.AttemptPending})
-			t.end()
-			endIsolation()
-		})
+		t.endIsolation = t.beginIsolationLocked(a.member)
+		t.conclude(codec.OutboxResult{State: codec.AttemptPending})
 	case known == nil && a.retryAt != 0 && a.retryAt > p.o.clock.now(): // a previous leader started the backoff
 		p.backOffLocked(p.retryOfLocked(m, r.topic), a.retryAt.sub(p.o.clock.now()))
 	case a.text != "": // the message has had an attempt
@@ -195,7 +220,9 @@ func (p *pool) add(m dueMessage, r *record, a assignment) {
 		}
 		p.pushLocked(retry.topicState.backlogOf(m, retry.avoid), m)
 	default:
-		p.pushLocked(p.topicStateLocked(topicKey{r.topic, false}).backlogOf(m, nil), m)
+		b := p.topicStateLocked(topicKey{r.topic, false}).backlogOf(m, nil)
+		p.insertLocked(b, len(b.messages), m)
+		p.grown[b] = true
 	}
 }
 

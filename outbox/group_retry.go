@@ -9,7 +9,7 @@ import (
 	"github.com/parley-mesh/parley/outbox/internal/delivery"
 )
 
-// This file schedules retries. task.record computes the backoff after a failure, and change.deliverable enforces the
+// This file schedules retries. recording.finishAttempt computes the backoff after a failure, and change.deliverable enforces the
 // attempt limit.
 
 // A retry holds a pool's state for a message between attempts. Such a message has no task, so any number of messages

@@ -54,6 +54,7 @@ func (o *Outbox) Job(id ID) (Job, error) {
 }
 
 func (o *Outbox) peekJob(id ID) (Job, error) {
+	o.hurry()
 	o.jobReads <- struct{}{}
 	defer func() { <-o.jobReads }()
 	var j Job

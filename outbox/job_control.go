@@ -37,6 +37,7 @@ func (o *Outbox) Remove(ctx context.Context, id ID) (Entry, error) {
 		if m.location == nowhere {
 			return ErrNotFound
 		}
+		c.unassignUnsent(m.ID)
 		e = o.entryOf(c.tx, &m)
 		c.rekey(m.ID, m.value, 0)
 		switch m.location {

@@ -142,10 +142,13 @@ func (o *Outbox) describe(id ID, r *record) Entry {
 }
 
 func (o *Outbox) describeAttempt(e *Entry, seqID ID, a assignment) {
-	e.Member, e.Attempts = a.member, int(a.failures)
-	e.MaybeHandled = a.member != "" || a.maybeHandled()
 	o.mu.Lock()
 	defer o.mu.Unlock()
+	if o.unsent[seqID] != nil {
+		a = assignment{}
+	}
+	e.Member, e.Attempts = a.member, int(a.failures)
+	e.MaybeHandled = a.member != "" || a.maybeHandled()
 	switch q, t := o.queues[e.ID.Node], o.taskOfLocked(seqID); {
 	case a.member != "" && t != nil:
 		e.Text = t.problem
@@ -172,6 +175,7 @@ const listChunk = 256
 //
 // Errors: ErrClosed, *StoreError.
 func (o *Outbox) List(node string, after ID, limit int) ([]Entry, error) {
+	o.hurry()
 	from := ID{Node: node}
 	if after.Node >= node && after != (ID{}) {
 		from = after.successor()

@@ -123,15 +123,17 @@ func outputsCost(outputs ...codec.OutboxOutput) (size int64) {
 
 const whyNoOutput = "the receiver sent no result: it had no space to store it, or this outbox was restored from a backup"
 
-func (c *change) delivered(s stored, failures uint32, output *codec.OutboxOutput) {
-	c.dequeue(s)
+func (c *change) delivered(s stored, output *codec.OutboxOutput) {
 	c.unindexJob(s.ID, s.value)
 	c.count(&c.o.stats.Delivered, 1)
 	id := s.jobID()
 	if id == s.ID && id.Seq >= c.state(id.Node).tracedFrom {
+		c.dequeue(s)
 		c.ended = append(c.ended, id)
 		return
 	}
+	failures := c.failuresOf(s.ID)
+	c.dequeue(s)
 	r, _ := s.decode()
 	e := jobResult{fate: fateDelivered, put: r.put, topic: r.topic, failures: failures, maybeHandled: true, wantsResult: r.result}
 	switch {

@@ -90,7 +90,7 @@ func (c *change) dequeueUpTo(node string, st *state, reply *codec.OutboxReply) {
 		if slices.ContainsFunc(reply.Skipped, func(r codec.OutboxRange) bool { return r.From <= s.Seq && s.Seq <= r.To }) {
 			c.deadLetterSkipped(s, st, int64(reply.Most))
 		} else {
-			c.delivered(s, st.failuresOf(s.Seq)&^attemptsNever, outputOf(reply, s.Seq))
+			c.delivered(s, outputOf(reply, s.Seq))
 		}
 	}
 	st.acked = reply.Last

@@ -10,6 +10,7 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
@@ -98,13 +99,17 @@ type Outbox struct {
 	lastUnread    ID   // see findUnread
 	hasHistory    bool // the file is not new, so sequence numbers for an unknown receiver must not start at 1
 
-	mu      sync.Mutex
-	closed  bool
-	ops     []*op // waiting for commitLoop; their sizes are included in reserved
-	queues  map[string]*queue
-	tracked map[string]func()         // see trackLocked
-	online  map[string]codec.Endpoint // live nodes that run a Messenger
-	acks    map[string][][16]byte     // by member, the receipts that it may discard
+	mu          sync.Mutex
+	closed      bool
+	ops         []*op     // waiting for commitLoop; their sizes are included in reserved
+	opsSince    time.Time // when ops was last empty
+	flushes     int       // calls of Flush that are waiting
+	queues      map[string]*queue
+	tracked     map[string]func()         // see trackLocked
+	online      map[string]codec.Endpoint // live nodes that run a Messenger
+	acks        map[string][][16]byte     // by member, the receipts that it may discard
+	unsent      map[ID]*unsentJob         // by sequence number
+	unsentBytes int                       // size of the records in unsent
 	totals
 	unqueued unqueuedCounts
 	shares   shares
@@ -165,6 +170,7 @@ func Open(dir string, s Sender, d Directory, cfg Config) (*Outbox, error) {
 		queues:      make(map[string]*queue),
 		tracked:     make(map[string]func()),
 		acks:        make(map[string][][16]byte),
+		unsent:      make(map[ID]*unsentJob),
 	}
 	friend.Own(&o.outboxFriend).o = o
 	o.log = cfg.Logger.With(slog.String("node", o.name), slog.String("service", "outbox"))

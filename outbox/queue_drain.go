@@ -26,5 +26,6 @@ func (o *Outbox) contents() wiring.OutboxContents {
 	disabled, remedy, _ := o.condition()
 	o.mu.Lock()
 	defer o.mu.Unlock()
+	o.hurryLocked()
 	return wiring.OutboxContents{Waiting: o.pending, Delayed: o.delayed, Dead: o.dead, Results: o.unread, Disabled: disabled, Remedy: remedy}
 }

@@ -133,6 +133,9 @@ func (o *Outbox) countsLocked() map[string]Count {
 func (o *Outbox) Flush(ctx context.Context) error {
 	o.mu.Lock()
 	defer o.mu.Unlock()
+	o.flushes++
+	defer func() { o.flushes-- }()
+	o.hurryLocked()
 	if o.changed.Await(&o.mu, ctx.Done(), o.delivering.Done(), func() bool { return o.pending == 0 }) {
 		return nil
 	}

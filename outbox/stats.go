@@ -72,6 +72,7 @@ func (o *Outbox) Stats() Stats {
 	s.Disabled, s.Remedy, s.WriteError = o.condition()
 	o.mu.Lock()
 	defer o.mu.Unlock()
+	o.hurryLocked()
 	s.Pending, s.PendingBytes = o.pending, uint64(o.used)
 	s.Dead, s.DeadBytes = o.dead, uint64(o.deadSize)
 	s.Delayed, s.Results, s.ResultBytes = o.delayed, o.results, uint64(o.resultsSize)

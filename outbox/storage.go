@@ -101,7 +101,7 @@ func (o *Outbox) closeStorage() error {
 		return nil
 	}
 	// This commit also saves the clock. If it fails, the next Open uses the value from the previous commit.
-	err := o.commitOnce([]*op{{apply: (*change).forgetUnanswered}}, false)
+	err := o.commitOnce([]*op{{apply: (*change).forgetUnanswered}, {apply: (*change).unassignAllUnsent}}, false)
 	if isDisabled(err) {
 		store.LogWriteError(o.log.Error, o.quiet, err)
 	} else if o.tombstones > 0 || o.pending == 0 && o.oversized() {

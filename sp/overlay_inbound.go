@@ -59,18 +59,21 @@ func (inboundAPI) Detach(in *Inbound) {
 }
 
 // Later lets a Replier's handler return nil, and answer its request asynchronously. The batch is flushed soon after
-// the handler has returned. ok is false after Detach, or if the request came through several bridges.
-func (inboundAPI) Later(in *Inbound) (later wiring.Later, _ *flush.Batch, ok bool) {
+// the handler has returned, and is nil after Detach. ok is false if the request came through several bridges.
+func (inboundAPI) Later(in *Inbound) (later wiring.Later, b *flush.Batch, ok bool) {
 	g := in.run
-	if g == nil || !g.leads || len(g.header) > len(later.Header) {
+	if g == nil || len(g.header) > len(later.Header) {
 		return later, nil, false
 	}
 	l, size := g.link, len(in.Body)
 	l.s.total.Take(messageCost + size)
 	l.beginRequest(size)
-	l.in.Widen()
+	if g.leads {
+		l.in.Widen()
+		b = &l.batch
+	}
 	later.Conn, later.Cost, later.HeaderSize = l, size, uint8(copy(later.Header[:], g.header))
-	return later, &l.batch, true
+	return later, b, true
 }
 
 func (l *link) ReplyLater(r wiring.Later, head, body []byte, b *flush.Batch) {

@@ -8,16 +8,21 @@ import (
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/monitor/meter"
 	"github.com/parley-mesh/parley/internal/net/flush"
+	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/sp"
 	"github.com/parley-mesh/parley/unicast/internal/once"
 )
 
-// This file passes admitted calls to a wiring.Starter, which answers them without a goroutine for each.
+// This file passes admitted calls to a wiring.Starter or a wiring.JobStarter, which answers them without a goroutine for each.
 
 // start offers a call to its handler if that is a Starter. It sets e.isPending if the Starter accepts the call, and
 // otherwise has no effect.
 func (m *Messenger) start(e *execution, env *codec.Envelope, in *sp.Inbound) {
+	if in != nil && e.job != nil && protocol.IsReserved(env.Topic) {
+		m.startReserved(e, env, in)
+		return
+	}
 	// Only Handle applies Config.HandleTimeout, and records queries.
 	if in == nil || !isSheddable(env) || m.cfg.exceedsLimit(env.Timeout) {
 		return
@@ -31,10 +36,12 @@ func (m *Messenger) start(e *execution, env *codec.Envelope, in *sp.Inbound) {
 	if !ok {
 		return
 	}
-	p := &pendingMessage{m: m, e: e, env: *env, later: later, span: m.timings.handlers[env.Kind].Start(env.ID.Seq())}
-	p.env.Body, e.isPending = nil, true
-	m.noteHandler()
-	m.handling.Add(1)
+	if b == nil { // the call has had to wait, so this goroutine no longer reads the connection
+		later.Drop()
+		return
+	}
+	p := m.newPending(e, env, later)
+	p.span = m.timings.handlers[env.Kind].Start(env.ID.Seq())
 	msg, returned := &inboundConnOf(in).started, false
 	defer func() {
 		*msg = Message{}
@@ -49,6 +56,26 @@ func (m *Messenger) start(e *execution, env *codec.Envelope, in *sp.Inbound) {
 		later.Drop()
 	}
 	returned = true
+}
+
+// startReserved is like start, but for a job on a reserved topic.
+func (m *Messenger) startReserved(e *execution, env *codec.Envelope, in *sp.Inbound) {
+	limiter, _ := m.groups.limiters.Load(env.Topic)
+	starter, ok := limiter.(wiring.JobStarter)
+	if !ok {
+		return
+	}
+	if later, _, ok := inbound.Later(in); ok {
+		starter.StartJob(m.withCaller(e.handlerContext(env), in), env.From, ownedBody(in, env.Body), m.newPending(e, env, later).Finish)
+	}
+}
+
+func (m *Messenger) newPending(e *execution, env *codec.Envelope, later wiring.Later) *pendingMessage {
+	p := &pendingMessage{m: m, e: e, env: *env, later: later}
+	p.env.Body, e.isPending = nil, true
+	m.noteHandler()
+	m.handling.Add(1)
+	return p
 }
 
 // pendingMessage implements wiring.Pending. It counts as a running handler, so Shutdown and Close wait for it.

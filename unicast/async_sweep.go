@@ -12,8 +12,8 @@ import (
 // sweepPeriod is the interval at which the contexts and links of asynchronous calls are checked.
 const sweepPeriod = 25 * time.Millisecond
 
-// asyncCalls tracks the calls made with messengerAPI.Start, which the agent uses to avoid a goroutine per call. A single
-// goroutine (see run) advances the calls and enforces deadlines and cancellation. The number of calls is not limited
+// asyncCalls tracks the calls made with messengerAPI.Start, which the agent and outboxes use to avoid a goroutine per
+// call. A single goroutine (see run) advances the calls and enforces deadlines and cancellation. The number of calls is not limited
 // here, so callers must limit it.
 type asyncCalls struct {
 	m *Messenger
@@ -151,8 +151,12 @@ func (u *asyncCalls) sweep() {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	now, closed := time.Since(u.m.started), u.m.ctx.Err() != nil
-	next := now + sweepPeriod
+	next, polls := now+sweepPeriod, false
 	for c := u.first; c != nil; c = c.next {
+		if c.claim != nil && c.stage != awaitsSlot {
+			continue // a job of a Feed may run for hours, so it is not polled
+		}
+		polls = true
 		switch cause := c.causeLocked(now); {
 		case c.stage == handedOver:
 			// The slow path enforces cancellation and the deadline.
@@ -166,7 +170,7 @@ func (u *asyncCalls) sweep() {
 		}
 	}
 	u.due = 0
-	if u.first != nil {
+	if polls {
 		u.sweepByLocked(max(next, now+time.Millisecond), now)
 	}
 }

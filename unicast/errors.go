@@ -145,7 +145,7 @@ var (
 // failed to process it. An error that the handler passes on from a call of its own is never a rejection, because the
 // handler had already started processing its message.
 func IsRejection(err error) bool {
-	return !isPassedOn(err) && (errors.Is(err, ErrNoListener) || errors.Is(err, ErrBusy))
+	return (errors.Is(err, ErrNoListener) || errors.Is(err, ErrBusy)) && !isPassedOn(err)
 }
 
 // isPassedOn reports whether a handler's error is a [Failure], or comes from a call or stream that the handler itself

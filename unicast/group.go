@@ -153,6 +153,7 @@ type jobSpec struct {
 	topic      string        // the application's topic, which determines the slots that the job uses on the member
 	isUnlisted bool          // the member need not have entered the group
 	timeout    time.Duration // if positive, limits the member's handler from when the member receives the job
+	position   uint8         // the job's position in the start order; see codec.Job.Place
 }
 
 // groups sends and receives jobs, which are messages addressed to a group. It performs the I/O, while package jobs

@@ -139,7 +139,7 @@ func (m *Messenger) handlerSlots(group, topic string) *Slots {
 }
 
 // ReserveSlots makes jobs that are sent to a reserved topic use the slots of l instead of the Handler's slots.
-// Passing nil restores the default.
+// If l is a wiring.JobStarter, it also gets the jobs from other nodes. Passing nil restores the default.
 func (a messengerAPI) ReserveSlots(topic string, l Limiter) {
 	if l == nil {
 		a.m.groups.limiters.Delete(topic)

@@ -53,3 +53,10 @@ type Pending interface {
 	Err() error
 	Deadline() time.Time // when the sender stops waiting
 }
+
+// JobStarter is the asynchronous form of the function that is reserved for a topic of jobs.
+type JobStarter interface {
+	// StartJob takes ownership of body, and must not block. It must arrange for answer to be called once, as
+	// [Pending.Finish] would be.
+	StartJob(ctx context.Context, from string, body []byte, answer func(reply []byte, err error, b *flush.Batch))
+}

@@ -3,6 +3,8 @@ package wiring
 import (
 	"context"
 	"time"
+
+	"github.com/parley-mesh/parley/internal/net/flush"
 )
 
 // A Feed distributes a backlog of jobs to the members of a group. Package unicast documents its methods.
@@ -12,10 +14,12 @@ type Feed interface {
 	Close()
 }
 
-// A Claim allows FeedConfig.Pull to send one job to one member. Package unicast documents its methods.
+// A Claim allows the owner of a Feed to send one job to one member. Package unicast documents its methods.
 type Claim interface {
 	Member() string
 	Send(ctx context.Context, topic string, body []byte, handlerTime time.Duration) ([]byte, error)
+	Start(ctx context.Context, topic string, body []byte, then Completion, b *flush.Batch)
+	Release()
 	Final() bool
 }
 
@@ -38,12 +42,7 @@ type FeedConfig struct {
 	// 30 s.
 	Avoid []string
 
-	// Stored indicates that the caller persists each delivery attempt. A job is then pulled only after a
-	// member has reserved a slot for it. The job is not resent after a broken connection; the caller must ask
-	// the member for the result instead.
-	Stored bool
-
-	// NotAhead disables prefetching for a Stored feed, so that members reserve only slots that are already
+	// NotAhead disables prefetching for stored jobs, so that members reserve only slots that are already
 	// free. Jobs then wait on the sender instead of on a member that might crash. The cost is that a slot is
 	// idle for one round trip after each job.
 	NotAhead bool
@@ -55,6 +54,14 @@ type FeedConfig struct {
 	// next job may be waiting for the goroutine. If Pull returns without sending a job, the member's slot is
 	// released.
 	Pull func(Claim)
+
+	// PullStored replaces Pull if the caller persists each delivery attempt. Jobs are then pulled in batches, and only
+	// after members have reserved slots for them. A job is not resent after a broken connection; the caller must ask
+	// the member for the result instead.
+	//
+	// PullStored must call take once, and then Start or Release on each Claim, which stays valid until then. A member
+	// starts its jobs in the order in which their claims were taken. Calls run concurrently.
+	PullStored func(take func() []Claim)
 }
 
 // JobOrigin describes how a job reached its handler.

@@ -47,6 +47,7 @@ type Context struct {
 	start    time.Time   // advanced by the duration of each pause
 	pauses   int
 	pausedAt time.Time
+	onExpiry func()
 
 	waitUntil time.Time // see LimitWait; zero means no limit
 	waitCause error
@@ -63,9 +64,26 @@ func Start(parent context.Context, setting string, limit time.Duration) *Context
 	_ = release // canceled with its parent
 	c.child = child
 	if limit >= 0 {
-		c.timer = time.AfterFunc(limit, func() { c.cancel(&c.limit) })
+		c.timer = time.AfterFunc(limit, c.expire)
 	}
 	return c
+}
+
+func (c *Context) expire() {
+	c.cancel(&c.limit)
+	c.mu.Lock()
+	onExpiry := c.onExpiry
+	c.mu.Unlock()
+	if onExpiry != nil && c.expired() {
+		onExpiry()
+	}
+}
+
+// OnExpiry sets the function that is called if the limit passes from now on. f may be nil.
+func (c *Context) OnExpiry(f func()) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.onExpiry = f
 }
 
 // LimitWait cancels c with cause if the handler is waiting for a slot at or after until. It does not affect a handler

@@ -268,6 +268,7 @@ func (g *sharedCommit) handle(j *op, seq uint64, it *codec.OutboxItem) (handled 
 		slow = time.After(shareTime)
 	}
 	msg := newMessage(j.from, j.batch.Stream, seq, it)
+	msg.Body = append([]byte(nil), it.Body...) // the handler may keep it longer than the batch
 	returned := callWithTx(&tx.Tx, func(tx *Tx) error { return b.handler(r.ctx, tx, msg) })
 	for {
 		select {
@@ -279,14 +280,14 @@ func (g *sharedCommit) handle(j *op, seq uint64, it *codec.OutboxItem) (handled 
 			r.isDetached.Store(true)
 			check := codec.OutboxCheck(it)
 			go func() { // tracked by runs.handlers
-				b.finishRun(r, b.commitDetached(r, tx, check, <-returned))
+				b.finishRun(r, b.commitDetached(r, tx, check, <-returned), nil)
 				await.Signal(b.wake) // resume the streamed batches that are parked behind r
 			}()
 			return false
 		case err := <-returned:
 			if err != nil {
 				result := b.resultOf(r, err)
-				b.finishRun(r, result)
+				b.finishRun(r, result, nil)
 				j.setVerdict(result)
 				return false
 			}
@@ -295,7 +296,7 @@ func (g *sharedCommit) handle(j *op, seq uint64, it *codec.OutboxItem) (handled 
 				b.writeOutput(&Tx{base: g.base, layers: []*layer{g.layer}}, r.key, out)
 				j.addOutput(out)
 			}
-			b.finishRun(r, resultHandled)
+			b.finishRun(r, resultHandled, nil)
 			return true
 		}
 	}

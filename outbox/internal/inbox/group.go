@@ -6,14 +6,10 @@ import (
 	"fmt"
 	"sync"
 	"sync/atomic"
-	"time"
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/protocol"
-	"github.com/parley-mesh/parley/internal/protocol/wiretext"
-	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/outbox/internal/delivery"
-	"github.com/parley-mesh/parley/outbox/internal/store"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -21,12 +17,6 @@ const (
 	defaultSlots = 64   // slots of a concurrent handler that sets no limit
 	maxResults   = 4096 // results of unsuccessful attempts that a member remembers
 	maxEvicted   = 4096 // size limit of groupMember.evicted; once it is reached, all senders count as evicted
-)
-
-var (
-	errNoFreeSlot    = errors.New(wiretext.NoFreeSlot)
-	errOtherInstance = errors.New("the worker has restarted since the job was assigned")
-	errStaleAttempt  = errors.New("the job arrived too long after it was assigned")
 )
 
 var resultNotAccepted = codec.OutboxResult{State: codec.AttemptNotBegun, Text: "it did not accept the message"}
@@ -49,15 +39,10 @@ type groupMember struct {
 	diskFails atomic.Bool  // the last receipt could not be stored
 
 	attempts sync.Mutex
-	running  map[string]*activeJob // by receiptKey
+	running  map[string]chan struct{} // by receiptKey; nil until the sender queries the job, and closed when it ends
 	results  map[attemptKey]codec.OutboxResult
 	order    map[resultClass][]attemptKey // keys of results, oldest first
 	evicted  map[string]bool              // senders that have had a result or receipt evicted; see mayHaveForgotten
-}
-
-type activeJob struct {
-	done    chan struct{}
-	queried bool // the sender has queried the result, so it no longer waits for the original call
 }
 
 type attemptKey struct {
@@ -76,7 +61,7 @@ func newGroupMember(b *Inbox, limits groupMailbox, instance uint64) *groupMember
 	fence, reopened := fenceOf(b.name, instance)
 	return &groupMember{
 		Inbox: b, limits: limits, instance: instance, slots: unicast.NewSlots(1), isolation: newIsolation(b.cfg.Isolator),
-		running: make(map[string]*activeJob), results: make(map[attemptKey]codec.OutboxResult),
+		running: make(map[string]chan struct{}), results: make(map[attemptKey]codec.OutboxResult),
 		order: make(map[resultClass][]attemptKey), evicted: make(map[string]bool), fence: fence, reopened: reopened,
 	}
 }
@@ -116,66 +101,6 @@ func (m *groupMember) Slots(group, topic string) *unicast.Slots {
 	return m.slots
 }
 
-// acceptJob handles a group job in the slot that the mailbox has acquired for it. It continues after ctx is done,
-// because the sender will query the result.
-func (m *groupMember) acceptJob(ctx context.Context, peer string, body []byte) ([]byte, error) {
-	src, body, err := m.cutSource(ctx, peer, body)
-	if err != nil {
-		return nil, err
-	}
-	from := src.sender
-	j, err := codec.ParseOutboxJob(body)
-	if err == nil && (j.Item == nil || wiring.OriginOf(ctx).Group == "") {
-		err = errors.New("a job needs a message and a group")
-	}
-	if err != nil {
-		m.count(&m.stats.Malformed, 1)
-		return nil, &refusal{codec.StatusMalformed, err}
-	}
-	if err := m.checkJobPolicy(ctx, src, j.Item); err != nil {
-		return nil, err
-	}
-	if src.isShared() && j.Instance != 0 && j.Instance != m.instance {
-		// A deposed leader can send a job that its successor has already delivered. Only the instance that the job was
-		// assigned to can detect that, so reject the job here. A current leader will reassign it.
-		return nil, &refusal{codec.StatusBusy, errOtherInstance}
-	}
-	if !m.beginCall() {
-		return nil, &refusal{codec.StatusClosing, store.ErrClosed}
-	}
-	defer m.calls.Done()
-	result := codec.OutboxResult{State: codec.AttemptPending}
-	var busy, queried bool
-	if m.begin(from, &j) {
-		result, busy = m.handle(ctx, src, &j)
-		queried = m.end(from, &j, result)
-	} else if m.fence.state(attemptKey{from, j.Attempt}) == attemptStale {
-		return nil, &refusal{codec.StatusBusy, errStaleAttempt} // a current leader will reassign the job
-	}
-	if result.State == codec.AttemptLost && result.Note != codec.NoteStopped && !delivery.IsUnreported(result.Text) {
-		result.State = codec.AttemptPending // a failed commit may still have reached the disk, so make the sender query
-	}
-	if result.State != codec.AttemptPending && !queried {
-		m.runs.markReported(ctx, receiptKey(from, j.ID))
-	}
-	switch result.State {
-	case codec.AttemptFailed: // reply with an error, so that senders back off from a member that keeps failing
-		if result.Note == codec.NoteNever {
-			break // the message is at fault, not the member
-		}
-		return nil, &refusal{codec.StatusHandlerError, errors.New(result.Text)}
-	case codec.AttemptNotBegun: // the sender tries the other members, and then backs off
-		if result.Pause > 0 {
-			break // the delay applies to all members
-		}
-		if busy {
-			return nil, &refusal{codec.StatusBusy, errNoFreeSlot}
-		}
-		return nil, &refusal{codec.StatusNoHandler, errors.New(result.Text)}
-	}
-	return result.Append(nil), nil
-}
-
 // begin registers a job, after which the caller must call end. It returns false if the message is already being
 // handled, or if this attempt has already finished or been closed by a query.
 func (m *groupMember) begin(from string, j *codec.OutboxJob) bool {
@@ -184,14 +109,16 @@ func (m *groupMember) begin(from string, j *codec.OutboxJob) bool {
 	defer m.attempts.Unlock()
 	attempt := attemptKey{from, j.Attempt}
 	_, closed := m.results[attempt]
-	if closed || m.fence.state(attempt) != attemptOpen || m.running[key] != nil {
+	_, isRunning := m.running[key]
+	if closed || isRunning || m.fence.state(attempt) != attemptOpen {
 		m.count(&m.stats.Duplicates, 1)
 		return false
 	}
-	m.running[key] = &activeJob{done: make(chan struct{})}
+	m.running[key] = nil
 	return true
 }
 
+// end unregisters a job. If it has been queried, its sender no longer waits for the original call.
 func (m *groupMember) end(from string, j *codec.OutboxJob, result codec.OutboxResult) (queried bool) {
 	key := receiptKey(from, j.ID)
 	m.attempts.Lock()
@@ -199,10 +126,12 @@ func (m *groupMember) end(from string, j *codec.OutboxJob, result codec.OutboxRe
 	if result.State == codec.AttemptFailed || result.State == codec.AttemptLost || result.Pause > 0 {
 		m.rememberLocked(attemptKey{from, j.Attempt}, result, false)
 	}
-	active := m.running[key]
+	done := m.running[key]
 	delete(m.running, key)
-	close(active.done)
-	return active.queried
+	if done != nil {
+		close(done)
+	}
+	return done != nil
 }
 
 // m.attempts is held.
@@ -239,65 +168,6 @@ func (m *groupMember) noteEvictionLocked(sender string) {
 	if len(m.evicted) < maxEvicted {
 		m.evicted[sender] = true
 	}
-}
-
-// handle runs the handler, and commits its writes together with the receipt. busy is true if the handler turned out
-// to have no free slot for the message.
-func (m *groupMember) handle(call context.Context, src source, j *codec.OutboxJob) (result codec.OutboxResult, busy bool) {
-	sent, from, it := wiring.SentAt(call), src.sender, j.Item
-	switch found, err := m.hasReceipt(from, j.ID); {
-	case err != nil:
-		return codec.OutboxResult{State: codec.AttemptNotBegun, Text: err.Error()}, false
-	case found: // reply "pending", so that the sender queries, which waits for the receipt's sync
-		m.count(&m.stats.Duplicates, 1)
-		return codec.OutboxResult{State: codec.AttemptPending}, false
-	}
-	tx := m.deferredTx()
-	r := &run{key: receiptKey(from, j.ID), from: src.peer, topic: it.Topic, seq: j.Seq, job: &attemptKey{from, j.Attempt}, expires: expiryOf(it, sent)}
-	var err error
-	switch {
-	case !m.cfg.Concurrent && !tx.usable(): // usable blocks until the worker is available
-		err = errInboxClosing
-	case it.TTL > 0 && time.Since(sent) >= it.TTL:
-		m.count(&m.stats.Expired, 1)
-		err = errExpired
-	default:
-		err = m.beginRun(call, r)
-	}
-	if err != nil {
-		tx.rollback()
-		return codec.OutboxResult{State: codec.AttemptNotBegun, Text: err.Error()}, false
-	}
-	msg := newMessage(delivery.OriginName(src.origin), j.ID, j.Seq, it)
-	msg.Group, msg.JobNumber = wiring.OriginOf(call).Group, j.Seq
-	var handlerErr error
-	var out *codec.OutboxOutput // not stored in r, because r may be kept for a long time
-	handle := func(tx *Tx) error { return m.runJob(r, tx, msg, j) }
-	goWithTx(&tx.Tx, handle, func(err error) { // tracked by runs.handlers; a shutdown may abandon the run before the handler returns
-		handlerErr = err
-		out = m.outputFor(0, it.MaxOutput, tx.result)
-		m.finishRun(r, m.commitJob(r, tx, j, out, handlerErr))
-	})
-	<-r.done
-	if r.result == resultHandled {
-		return codec.OutboxResult{State: codec.AttemptHandled, Output: out}, false
-	}
-	return r.result, r.result.State == codec.AttemptNotBegun && errors.Is(handlerErr, unicast.ErrBusy)
-}
-
-func (m *groupMember) commitJob(r *run, tx *deferredTx, j *codec.OutboxJob, out *codec.OutboxOutput, err error) codec.OutboxResult {
-	defer tx.rollback()
-	if err != nil {
-		return m.resultOf(r, err)
-	}
-	if !m.runs.claimCommit(r) {
-		return resultStopped
-	}
-	if err := m.commitReceipt(r, tx, j, out); err != nil {
-		return notStored(err)
-	}
-	m.count(&m.stats.Handled, 1)
-	return resultHandled
 }
 
 func (m *groupMember) answerQuery(ctx context.Context, peer string, body []byte) ([]byte, error) {
@@ -369,10 +239,13 @@ func (m *groupMember) closeAttempt(from string, j *codec.OutboxJob) (codec.Outbo
 	defer m.attempts.Unlock()
 	attempt := attemptKey{from, j.Attempt}
 	result, known := m.results[attempt]
-	switch running := m.running[receiptKey(from, j.ID)]; {
-	case running != nil:
-		running.queried = true
-		return result, running.done
+	key := receiptKey(from, j.ID)
+	switch done, isRunning := m.running[key]; {
+	case isRunning:
+		if done == nil {
+			m.running[key] = make(chan struct{})
+		}
+		return result, m.running[key]
 	case known:
 		return result, nil
 	case j.Instance != m.instance:

@@ -84,7 +84,8 @@ func (m *groupMember) runJob(r *run, tx *Tx, msg Message, j *codec.OutboxJob) er
 		return notNow(err)
 	}
 	defer m.isolation.local.remove(msg.ID)
-	defer context.AfterFunc(r.ctx, func() { m.logTimeout(r) })()
+	r.ctx.OnExpiry(func() { m.logTimeout(r) })
+	defer r.ctx.OnExpiry(nil)
 
 	err := m.handler(r.ctx, tx, msg)
 	if isolated && errors.Is(err, ErrNotNow) && !unicast.IsRejection(err) {
@@ -96,10 +97,8 @@ func (m *groupMember) runJob(r *run, tx *Tx, msg Message, j *codec.OutboxJob) er
 func notNow(err error) error { return fmt.Errorf("%w: %w", ErrNotNow, err) }
 
 func (m *groupMember) logTimeout(r *run) {
-	if cause := context.Cause(r.ctx); errors.Is(cause, context.DeadlineExceeded) {
-		m.quiet.Warn("a job timed out, and keeps its slot until its handler returns",
-			slog.String("peer", r.from), slog.String("topic", r.topic), slog.Any("err", cause))
-	}
+	m.quiet.Warn("a job timed out, and keeps its slot until its handler returns",
+		slog.String("peer", r.from), slog.String("topic", r.topic), slog.Any("err", context.Cause(r.ctx)))
 }
 
 // awaitWorker reserves a worker for msg. The wait does not count toward the handler's timeout.

@@ -44,8 +44,7 @@ func (m *jobMachine) deliver(t *rapid.T) {
 	if concurrent := (codec.OutboxJob{ID: job.ID}); m.member.begin(key.from, &concurrent) {
 		t.Fatalf("%v: got a second attempt while one runs, want none", key)
 	}
-	result, _ := m.member.handle(t.Context(), source{key.from, key.from, key.from}, job)
-	m.member.end(key.from, job, result)
+	result := handleBegun(t.Context(), m.member, key.from, job)
 
 	want := codec.AttemptHandled
 	switch {

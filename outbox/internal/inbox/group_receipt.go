@@ -5,10 +5,14 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
-	"github.com/parley-mesh/parley/codec"
+	"go.etcd.io/bbolt"
+
+	"github.com/parley-mesh/parley/internal/net/flush"
 	"github.com/parley-mesh/parley/internal/wiring"
+	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
 // A receipt records that this member has handled a group message, and is kept until the sender acknowledges it. A
@@ -26,52 +30,91 @@ const (
 	maxUnsyncedBytes = 16 << 20
 )
 
-// commitReceipt releases the job's slot before the commit finishes if the sender allows that and the disk is keeping
-// up.
-func (m *groupMember) commitReceipt(r *run, tx *deferredTx, j *codec.OutboxJob, out *codec.OutboxOutput) error {
-	weight := int64(max(len(j.Item.Body)+len(tx.result), maxUnsyncedBytes/maxUnsyncedJobs))
-	unsynced := m.unsynced.Add(weight)
-	defer m.unsynced.Add(-weight)
-	slot := wiring.JobSlotOf(r.ctx)
-	freeEarly := slot != nil && unsynced <= maxUnsyncedBytes && !m.diskFails.Load()
-	receipt, err := tx.submit(freeEarly && out == nil, func(tx *Tx) error {
-		m.writeReceipt(tx, r.job.from, j)
-		m.writeOutput(tx, r.key, out)
-		return nil
+// commitReceipt commits the handler's writes together with the job's receipt, and then finishes the run. It releases the
+// job's slot before that if the sender allows it and the disk is keeping up.
+func (j *job) commitReceipt() {
+	weight := int64(max(len(j.Item.Body)+len(j.tx.result), maxUnsyncedBytes/maxUnsyncedJobs))
+	unsynced := j.unsynced.Add(weight)
+	slot := wiring.JobSlotOf(j.call)
+	freeEarly := slot != nil && unsynced <= maxUnsyncedBytes && !j.diskFails.Load()
+	j.tx.submit(freeEarly && j.output == nil, j.writeReceipt, func(err error, replies *flush.Batch) {
+		j.unsynced.Add(-weight)
+		j.diskFails.Store(err != nil)
+		if err != nil {
+			j.finishRun(j.run, notStored(err), replies)
+			return
+		}
+		j.count(&j.stats.Handled, 1)
+		j.finishRun(j.run, resultHandled, replies)
 	})
-	if err != nil {
-		return err
-	}
 	if freeEarly {
 		slot.Free() // not before submit, or the next job's transaction could delay this receipt
 	}
-	<-receipt.Done
-	m.diskFails.Store(receipt.Err != nil)
-	return receipt.Err
 }
 
 func receiptKey(from string, id [16]byte) string { return watermarkKey(from, id) }
 
-func (m *groupMember) hasReceipt(from string, id [16]byte) (bool, error) {
-	value, err := readCommitted(m.store, receiptBucket, []byte(receiptKey(from, id)))
-	return value != nil, err
+// receiptIndex holds the keys of the committed receipts, so that a job needs no read from the file.
+type receiptIndex struct {
+	mu   sync.Mutex
+	keys map[string]bool
 }
 
-func (m *groupMember) writeReceipt(tx *Tx, from string, j *codec.OutboxJob) {
-	top := tx.top()
+func (x *receiptIndex) load(tx *bbolt.Tx) {
+	x.keys = make(map[string]bool)
+	for k := range store.Pairs(bucketOf(tx, receiptBucket), nil) {
+		x.keys[string(k)] = true
+	}
+}
+
+// update applies the writes of a commit.
+func (x *receiptIndex) update(l *layer) {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	for key, value := range l.buckets[receiptBucket] {
+		if value == nil {
+			delete(x.keys, key)
+		} else {
+			x.keys[key] = true
+		}
+	}
+}
+
+// has reports whether a receipt exists after the given uncommitted writes.
+func (x *receiptIndex) has(key string, writes ...*layer) bool {
+	for _, l := range slices.Backward(writes) {
+		if value, written := l.buckets[receiptBucket][key]; written {
+			return value != nil
+		}
+	}
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	return x.keys[key]
+}
+
+// writeReceipt also writes the job's output, and deletes the receipts and outputs that the job acknowledges.
+func (j *job) writeReceipt(tx *Tx) error {
+	m, top := j.groupMember, tx.top()
 	count, _ := binary.Varint(tx.Get(receiptBucket, []byte(receiptCount)))
+	mayDeleteOutputs := len(j.Acks) > 0 && tx.Get(outputBucket, []byte(outputTotal)) != nil
 	for _, id := range j.Acks {
-		if key := receiptKey(from, id); tx.Get(receiptBucket, []byte(key)) != nil {
-			top.put(receiptBucket, key, nil)
+		key := receiptKey(j.attempt.from, id)
+		if !m.receipts.has(key, tx.layers...) {
+			continue
+		}
+		top.put(receiptBucket, key, nil)
+		count--
+		if mayDeleteOutputs {
 			deleteOutput(tx, outputKey(key, 0))
-			count--
 		}
 	}
 	if count >= int64(m.cfg.maxStreams) {
 		count = m.evictReceipts(tx)
 	}
-	top.put(receiptBucket, receiptKey(from, j.ID), binary.BigEndian.AppendUint64(nil, uint64(time.Now().UnixNano())))
+	top.put(receiptBucket, j.key, binary.BigEndian.AppendUint64(nil, uint64(time.Now().UnixNano())))
 	top.put(receiptBucket, receiptCount, binary.AppendVarint(nil, count+1))
+	m.writeOutput(tx, j.key, j.output)
+	return nil
 }
 
 // evictReceipts reduces the receipts to 15/16 of their limit, and returns the number that remain.

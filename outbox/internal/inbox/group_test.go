@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/net/flush"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -25,6 +26,25 @@ func stateAt(t *testing.T, m *groupMember, from string, j codec.OutboxJob) codec
 		t.Fatal(err, unreadable)
 	}
 	return result.State
+}
+
+// handleBegun handles a job for which m.begin has succeeded, and returns the result as its sender would see it.
+func handleBegun(ctx context.Context, m *groupMember, from string, sent *codec.OutboxJob) codec.OutboxResult {
+	answered := make(chan codec.OutboxResult, 1)
+	j := &job{
+		groupMember: m, call: ctx, OutboxJob: *sent,
+		src: source{from, from, from}, key: receiptKey(from, sent.ID), attempt: attemptKey{from, sent.Attempt},
+	}
+	j.answer = func(reply []byte, err error, _ *flush.Batch) {
+		result, _ := codec.ParseOutboxResult(reply)
+		if err != nil {
+			result = codec.OutboxResult{State: codec.AttemptFailed, Text: err.Error()}
+		}
+		answered <- result
+	}
+	m.beginCall()
+	j.handle()
+	return <-answered
 }
 
 func TestQueryOvertakesItsJob(t *testing.T) {
@@ -47,7 +67,9 @@ func TestQueryOvertakesItsJob(t *testing.T) {
 func TestReceiptsAreEvictedFromTheSenderWithTheMost(t *testing.T) {
 	m := testMember(t, new(fakeNode))
 	handle := func(from string, id byte) {
-		m.handle(t.Context(), source{from, from, from}, &codec.OutboxJob{ID: [16]byte{id}, Item: &codec.OutboxItem{}})
+		job := &codec.OutboxJob{ID: [16]byte{id}, Item: &codec.OutboxItem{}}
+		m.begin(from, job)
+		handleBegun(t.Context(), m, from, job)
 	}
 	handle("quiet", 0)
 	for id := range byte(40) {
@@ -123,7 +145,9 @@ func TestFailuresDoNotEvictAClosedAttempt(t *testing.T) {
 func TestRepeatedQueryAfterTheReceiptWasEvicted(t *testing.T) {
 	m := testMember(t, new(fakeNode))
 	for id := range byte(40) {
-		m.handle(t.Context(), source{"front", "front", "front"}, &codec.OutboxJob{ID: [16]byte{id}, Item: &codec.OutboxItem{}})
+		job := &codec.OutboxJob{ID: [16]byte{id}, Attempt: uint64(id), Item: &codec.OutboxItem{}}
+		m.begin("front", job)
+		handleBegun(t.Context(), m, "front", job)
 		if stateAt(t, m, "front", codec.OutboxJob{}) == codec.AttemptNotBegun {
 			t.Fatalf("after %d more jobs, a handled job is reported as never started", id)
 		}

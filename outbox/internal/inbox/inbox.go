@@ -4,11 +4,12 @@ import (
 	"cmp"
 	"context"
 	"crypto/rand"
+	"encoding/hex"
 	"errors"
-	"fmt"
 	"log/slog"
 	"math"
 	"os"
+	"strconv"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -56,10 +57,10 @@ type Message struct {
 
 func newMessage(from string, stream codec.OutboxStream, seq uint64, it *codec.OutboxItem) Message {
 	return Message{
-		ID:   fmt.Sprintf("%s/%x/%d", from, stream[:], seq),
+		ID:   from + "/" + hex.EncodeToString(stream[:]) + "/" + strconv.FormatUint(seq, 10),
 		From: from, Seq: seq, Topic: it.Topic, Key: it.Key, Put: it.Put, Headers: it.Headers,
 		Attempt: int(min(it.Attempt, math.MaxInt32)), WantsResult: it.MaxOutput > 0, JobNumber: friend.Of(it).Number,
-		Body: append([]byte(nil), it.Body...), // copied, because the handler may keep it longer than the batch
+		Body: it.Body,
 	}
 }
 
@@ -80,9 +81,11 @@ type Inbox struct {
 	quiet   *ratelog.Log // rate-limited, for events that peers can cause
 	counters
 
-	name      string
-	temporary bool // the file is deleted when the Inbox closes
-	runs      runs
+	name       string
+	temporary  bool // the file is deleted when the Inbox closes
+	runs       runs
+	receipts   receiptIndex
+	goroutines *await.Pool // for group jobs; bounded by their slots
 
 	serverCheck atomic.Pointer[ServerCheck]
 
@@ -96,7 +99,7 @@ type Inbox struct {
 	served     map[string]uint64 // by sender, serveCount when it was last served; used only by the worker
 	serveCount uint64
 	swept      time.Time      // time of the last search for idle streams; used only by the worker
-	calls      sync.WaitGroup // running calls of Accept, acceptJob, Update and View
+	calls      sync.WaitGroup // running calls of Accept, StartJob, Update and View
 
 	unstored map[string][]byte // writes to outputBucket that are waiting for disk space; used only by the worker
 
@@ -124,10 +127,11 @@ func Open(dir string, m access.Mailbox, n Named, h Handler, cfg Config) (*Inbox,
 	cfg.maxOutputBytes = cmp.Or(cfg.maxOutputBytes, maxOutputBytes)
 	b := &Inbox{
 		mailbox: m, deps: resolveDeps(m, n), handler: h, cfg: cfg, name: node, temporary: dir == "", policy: access.ReceiverOf(n, m),
-		runs:   runs{active: make(map[string]*run), unreported: make(map[string]*run)},
-		served: make(map[string]uint64),
-		shares: make(map[string]int),
-		wake:   make(chan struct{}, 1),
+		runs:       runs{active: make(map[string]*run), unreported: make(map[string]*run)},
+		served:     make(map[string]uint64),
+		shares:     make(map[string]int),
+		wake:       make(chan struct{}, 1),
+		goroutines: await.NewPool(),
 	}
 	b.log = cfg.Logger.With(slog.String("node", node), slog.String("service", "inbox"))
 	b.quiet = ratelog.New(b.log)
@@ -194,6 +198,7 @@ func (b *Inbox) load(node string) error {
 			}
 			b.streams++
 		}
+		b.receipts.load(tx)
 		return err
 	})
 	if errors.Is(err, store.ErrDiskFull) && !isNew {
@@ -271,5 +276,6 @@ func (b *Inbox) stop() error {
 	await.Signal(b.wake)
 	b.worker.Wait()
 	b.calls.Wait()
+	b.goroutines.Close()
 	return b.store.Close()
 }

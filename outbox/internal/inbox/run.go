@@ -15,6 +15,7 @@ import (
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/limit/timeout"
 	"github.com/parley-mesh/parley/internal/monitor/failing"
+	"github.com/parley-mesh/parley/internal/net/flush"
 	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/outbox/internal/delivery"
 	"github.com/parley-mesh/parley/outbox/internal/store"
@@ -42,6 +43,9 @@ type run struct {
 	ctx    *timeout.Context
 	done   chan struct{} // closed when result is set
 	result codec.OutboxResult
+
+	// then, if set, is called once after result has been set, with no lock held. It may add replies to the batch.
+	then func(*flush.Batch)
 
 	// These fields are guarded by runs.mu.
 	ended      time.Time
@@ -102,21 +106,24 @@ func (b *Inbox) beginRun(parent context.Context, r *run) error {
 }
 
 // finishRun records the result of r after its handler has returned and its transaction has finished.
-func (b *Inbox) finishRun(r *run, result codec.OutboxResult) {
+func (b *Inbox) finishRun(r *run, result codec.OutboxResult, replies *flush.Batch) {
 	r.ctx.Cancel(nil)
 	if result == resultHandled {
 		b.failing().Handled(r.topic)
 	}
 	b.runs.mu.Lock()
-	b.runs.endLocked(r, result)
+	isFirst := b.runs.endLocked(r, result)
 	b.runs.mu.Unlock()
+	if isFirst && r.then != nil {
+		r.then(replies)
+	}
 	b.runs.handlers.Done()
 }
 
-// x.mu is held.
-func (x *runs) endLocked(r *run, result codec.OutboxResult) {
+// endLocked sets the result of r, and returns false if it already had one. x.mu is held.
+func (x *runs) endLocked(r *run, result codec.OutboxResult) bool {
 	if !r.ended.IsZero() {
-		return
+		return false
 	}
 	r.result, r.ended = result, time.Now()
 	delete(x.active, r.key)
@@ -131,6 +138,7 @@ func (x *runs) endLocked(r *run, result codec.OutboxResult) {
 	}
 	close(r.done)
 	x.changed.Notify()
+	return true
 }
 
 func (x *runs) find(key string) (active, unreported *run) {

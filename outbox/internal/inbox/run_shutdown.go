@@ -107,14 +107,15 @@ func (x *runs) awaitIdle(ctx context.Context) {
 
 // abandon finishes the runs whose handlers have ignored their cancellation.
 func (x *runs) abandon(cancelled []*run) (stopped []*run) {
-	x.mu.Lock()
-	defer x.mu.Unlock()
 	for _, r := range cancelled {
-		if !r.committing {
-			x.endLocked(r, resultStopped)
-		}
+		x.mu.Lock()
+		isAbandoned := !r.committing && x.endLocked(r, resultStopped)
 		if r.result == resultStopped {
 			stopped = append(stopped, r)
+		}
+		x.mu.Unlock()
+		if isAbandoned && r.then != nil {
+			r.then(nil)
 		}
 	}
 	return stopped

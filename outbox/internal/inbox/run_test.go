@@ -90,7 +90,7 @@ func TestRunsAreLimitedOnlyForMessagesToTheNode(t *testing.T) {
 		wantState(t, r.dispatch(group, newJob(1, "job")), codec.AttemptHandled)
 		wantReply(t, r.send("front", batchAt(1, message("a"))), codec.OutboxNotNow, 0)
 		for i, run := range running {
-			r.finishRun(run, resultHandled)
+			r.finishRun(run, resultHandled, nil)
 			if i == 0 {
 				wantReply(t, r.send("front", batchAt(1, message("a"))), codec.OutboxTaken, 1)
 			}

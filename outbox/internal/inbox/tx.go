@@ -13,6 +13,7 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/net/flush"
 	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
@@ -59,15 +60,25 @@ func (l *layer) put(bucket, key string, value []byte) {
 	l.bytes += len(bucket) + len(key) + len(value) + store.RecordOverhead
 }
 
+// merge moves the writes of top to l.
 func (l *layer) merge(top *layer) {
 	for bucket, pairs := range top.buckets {
-		if l.buckets[bucket] == nil {
+		if l.buckets[bucket] != nil {
+			maps.Copy(l.buckets[bucket], pairs)
+		} else if len(pairs) > 0 {
 			l.buckets[bucket] = pairs
-			continue
+			delete(top.buckets, bucket)
 		}
-		maps.Copy(l.buckets[bucket], pairs)
 	}
 	l.bytes += top.bytes
+}
+
+// reset empties l, but keeps its memory.
+func (l *layer) reset() {
+	for _, pairs := range l.buckets {
+		clear(pairs)
+	}
+	l.bytes = 0
 }
 
 func (tx *Tx) Get(bucket string, key []byte) []byte {
@@ -165,31 +176,33 @@ func (tx *Tx) SetResult(body []byte) {
 	}
 }
 
+// callWithTx runs fn in a new goroutine, because fn may call runtime.Goexit.
 func callWithTx(tx *Tx, fn func(*Tx) error) <-chan error {
 	done := make(chan error, 1)
-	goWithTx(tx, fn, func(err error) { done <- err })
+	go func() {
+		await.GrowStack()
+		runWithTx(tx, fn, func(err error) { done <- err })
+	}()
 	return done
 }
 
-// goWithTx runs fn in a new goroutine, because fn may call runtime.Goexit. When fn returns, panics or exits, that
-// goroutine closes tx and passes the result to then.
-func goWithTx(tx *Tx, fn func(*Tx) error, then func(error)) {
-	go func() {
-		await.GrowStack()
-		err := errors.New("the handler exited its goroutine")
-		defer func() {
-			if v := recover(); v != nil {
-				err = &panicError{fmt.Sprint(v), string(debug.Stack())}
-			}
-			tx.done = true
-			if err == nil {
-				err = tx.err
-			}
-			then(err)
-		}()
-		err = fn(tx)
+// runWithTx calls fn. When fn returns, panics or exits its goroutine, runWithTx closes tx and passes the result to then.
+func runWithTx(tx *Tx, fn func(*Tx) error, then func(error)) {
+	err := errGoexit
+	defer func() {
+		if v := recover(); v != nil {
+			err = &panicError{fmt.Sprint(v), string(debug.Stack())}
+		}
+		tx.done = true
+		if err == nil {
+			err = tx.err
+		}
+		then(err)
 	}()
+	err = fn(tx)
 }
+
+var errGoexit = errors.New("the handler exited its goroutine")
 
 type panicError struct{ text, stack string }
 
@@ -233,29 +246,26 @@ func (d *deferredTx) borrowWorker() error {
 	}
 }
 
-// submit calls the function last as the final step of the transaction, and returns an op that completes on commit. If
-// canWait is set and the transaction had not begun, the commit may be delayed to combine it with others.
-func (d *deferredTx) submit(canWait bool, last func(*Tx) error) (*op, error) {
+// submit calls the function last as the final step of the transaction, and passes the result of the commit to then; see
+// op.then. If canWait is set and the transaction had not begun, the commit may be delayed to combine it with others.
+func (d *deferredTx) submit(canWait bool, last func(*Tx) error, then func(error, *flush.Batch)) {
 	if j := d.op; j != nil {
-		d.op = nil
+		d.op, j.then = nil, then
 		d.end <- last(d.lent)
-		return j, nil
+		return
 	}
-	j := &op{ctx: context.Background(), ofHandler: true, noUserCode: true, canWait: canWait, update: last}
+	j := &op{ctx: context.Background(), ofHandler: true, noUserCode: true, canWait: canWait, update: last, then: then}
 	if d.inbox.enqueue(j) != nil {
-		return nil, store.ErrClosed
+		then(store.ErrClosed, nil)
+		return
 	}
 	d.inbox.calls.Done() // Close already waits for the handler that uses d
-	return j, nil
 }
 
 func (d *deferredTx) commit(last func(*Tx) error) error {
-	j, err := d.submit(false, last)
-	if err != nil {
-		return err
-	}
-	<-j.Done
-	return j.Err
+	done := make(chan error, 1)
+	d.submit(false, last, func(err error, _ *flush.Batch) { done <- err })
+	return <-done
 }
 
 // rollback discards the writes, unless they have been submitted.

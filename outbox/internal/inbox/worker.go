@@ -13,6 +13,7 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/net/flush"
 	"github.com/parley-mesh/parley/outbox/internal/delivery"
 	"github.com/parley-mesh/parley/outbox/internal/store"
 )
@@ -55,6 +56,10 @@ type op struct {
 	ctx   context.Context // the caller's context; the op is not started once it is done
 	reply codec.OutboxReply
 	store.Completion
+
+	// then, if set, is called by the worker after the op has finished, and must not block. The replies that it adds to the
+	// batch are sent together with those of the other ops of the commit.
+	then func(error, *flush.Batch)
 }
 
 // enqueue queues j for the worker, and adds its caller to b.calls.
@@ -132,9 +137,9 @@ func (b *Inbox) work() {
 			}
 		case slices.ContainsFunc(ops, func(j *op) bool { return !j.canWait }):
 			b.commitSome(ops)
-		case !delay.HasElapsed():
+		case time.Now().Before(delay.Until):
 			b.putBack(ops)
-			delay.Await(b.wake)
+			store.AwaitTime(delay.Until, b.wake)
 		default:
 			begun := time.Now()
 			b.commitSome(ops)
@@ -176,11 +181,18 @@ func (b *Inbox) rejectNew(ops []*op) (rest []*op) {
 
 func (b *Inbox) finish(ops []*op, err error) {
 	b.mu.Lock()
-	defer b.mu.Unlock()
 	for _, j := range ops {
 		b.addWaitingLocked(j, -j.size)
 		j.Finish(err)
 	}
+	b.mu.Unlock()
+	var replies flush.Batch
+	for _, j := range ops {
+		if j.then != nil {
+			j.then(j.Err, &replies)
+		}
+	}
+	replies.Flush()
 }
 
 // sortOps puts the least recently served senders first. In FIFO order, a sender that is rejected after queryHold
@@ -276,7 +288,7 @@ func (b *Inbox) commit(l *layer) error {
 	for v := range b.views.Range {
 		v.(*view).preserve(l)
 	}
-	_, err := b.store.Update(func(tx *bbolt.Tx) error {
+	committed, err := b.store.Update(func(tx *bbolt.Tx) error {
 		for name, written := range l.buckets {
 			to := bucketOf(tx, name)
 			if to == nil {
@@ -293,6 +305,9 @@ func (b *Inbox) commit(l *layer) error {
 		return nil
 	})
 	b.committing.Unlock()
+	if committed {
+		b.receipts.update(l)
+	}
 	b.count(&b.stats.Commits, 1)
 	if err != nil {
 		b.count(&b.stats.CommitsFailed, 1)
@@ -306,6 +321,7 @@ func (b *Inbox) commit(l *layer) error {
 type sharedCommit struct {
 	inbox *Inbox
 	layer *layer
+	spare *layer // an empty layer, or nil
 	base  *view
 	end   time.Time
 
@@ -334,7 +350,11 @@ func (g *sharedCommit) run(j *op) {
 }
 
 func (g *sharedCommit) update(j *op) (err error) {
-	tx := &Tx{base: g.base, layers: []*layer{g.layer, newLayer()}, temporary: g.inbox.temporary}
+	own := g.spare
+	if own == nil || !j.noUserCode {
+		own = newLayer()
+	}
+	tx := &Tx{base: g.base, layers: []*layer{g.layer, own}, temporary: g.inbox.temporary}
 	if j.noUserCode {
 		err = j.update(tx)
 		err = cmp.Or(err, tx.err)
@@ -342,7 +362,11 @@ func (g *sharedCommit) update(j *op) (err error) {
 		err = <-callWithTx(tx, j.update)
 	}
 	if err == nil {
-		g.layer.merge(tx.layers[1])
+		g.layer.merge(own)
+	}
+	if j.noUserCode {
+		own.reset()
+		g.spare = own
 	}
 	return err
 }

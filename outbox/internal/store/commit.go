@@ -13,7 +13,7 @@ import (
 // one disk sync. The first commit after an idle period is not delayed. Only the committing goroutine may use it.
 type CommitDelay struct {
 	Max   time.Duration
-	until time.Time
+	Until time.Time // when the current delay ends
 }
 
 const commitDelayFactor = 16 // the delay, as a multiple of a commit's duration
@@ -21,15 +21,14 @@ const commitDelayFactor = 16 // the delay, as a multiple of a commit's duration
 // Committed starts a new delay after a commit that began at begun and included delayable changes.
 func (d *CommitDelay) Committed(begun time.Time) {
 	now := time.Now()
-	d.until = now.Add(min(commitDelayFactor*now.Sub(begun), d.Max))
+	d.Until = now.Add(min(commitDelayFactor*now.Sub(begun), d.Max))
 }
 
-func (d *CommitDelay) HasElapsed() bool { return !time.Now().Before(d.until) }
-
-func (d *CommitDelay) Await(wake <-chan struct{}) {
+// AwaitTime blocks until the time t, or until wake is signaled.
+func AwaitTime(t time.Time, wake <-chan struct{}) {
 	select {
 	case <-wake:
-	case <-time.After(time.Until(d.until)):
+	case <-time.After(time.Until(t)):
 	}
 }
 

@@ -122,13 +122,27 @@ const verifyInterval = 10 * time.Millisecond
 // of the open file, since an unlinked file still has its committed data. The size check cannot be skipped: bbolt would
 // fault on a truncated file while holding its locks, and block other transactions forever.
 func (s *Store) verifyBeforeLocked(writable bool) error {
-	if at := s.verified.Load(); !writable && s.db != nil && at != nil && time.Since(*at) < verifyInterval {
+	if !writable && s.db != nil && s.isVerified() {
 		least := s.size.Load()
 		if size, err := fileOf(s.db).Seek(0, io.SeekEnd); err == nil && size >= least { // bbolt does not use the offset
 			return nil
 		}
 	}
 	return s.verifyFileLocked()
+}
+
+// Check returns the error with which a read would fail to begin. It relies on a recent verification of the file, so it
+// usually needs no system call.
+func (s *Store) Check() error {
+	if s.isVerified() && s.disabled.Load() == nil {
+		return nil
+	}
+	return s.View(func(*bbolt.Tx) error { return nil })
+}
+
+func (s *Store) isVerified() bool {
+	at := s.verified.Load()
+	return at != nil && time.Since(*at) < verifyInterval
 }
 
 func (s *Store) disable(cause *DisabledError) error {

@@ -34,9 +34,13 @@ func Must(err error) {
 type txFailure struct{ err error }
 
 func EnsureBucket(in interface {
-	CreateBucketIfNotExists([]byte) (*bbolt.Bucket, error)
+	Bucket([]byte) *bbolt.Bucket
+	CreateBucket([]byte) (*bbolt.Bucket, error)
 }, name []byte) *bbolt.Bucket {
-	b, err := in.CreateBucketIfNotExists(name)
+	if b := in.Bucket(name); b != nil {
+		return b
+	}
+	b, err := in.CreateBucket(name)
 	Must(err)
 	return b
 }

@@ -30,5 +30,6 @@
 // # Feeds
 //
 // An ordinary caller waits in the Queue with a single [Job]. A caller with a backlog keeps the jobs itself, and tells
-// a [Feed] only how many there are. The Queue pulls the next job when a member is available.
+// a [Feed] only how many there are. The Queue pulls the next job when a member is available. Stored jobs are
+// pulled in batches.
 package jobs

@@ -1,9 +1,12 @@
 package jobs
 
-import "time"
+import (
+	"math"
+	"time"
+)
 
 const (
-	// maxPulled limits the jobs of one Feed that are in flight. Each uses a goroutine.
+	// maxPulled limits the jobs of one Feed that are in flight. Each uses a goroutine, unless it is stored.
 	maxPulled = 1024
 
 	// While replies arrive within quickAnswer, a Feed keeps at most maxQuick jobs in flight. That is enough to keep the
@@ -23,13 +26,15 @@ type Feed struct {
 	pull func(Attempt)
 	idle chan Attempt // passes attempts to idle workers; closed by Close
 
+	pullBatch func() // replaces pull for stored jobs
+
 	// Guarded by s.mu.
 	job     Job // one queue entry that stands for all offered jobs that may be pulled now
 	offered int
 	pulled  int
 	quick   int // consecutive quick replies
 	closed  bool
-	unbound []Attempt // attempts for stored jobs that await Bind, oldest first
+	batch   []Attempt // attempts for stored jobs that await Take, oldest first
 
 	finishing *worker // the worker that is currently in Finish, which gets the next job; otherwise nil
 }
@@ -48,6 +53,14 @@ func (q *Queue) Feed(j Job, pull func(Attempt)) *Feed {
 	return f
 }
 
+// BatchFeed is like Feed, but for stored jobs. Once members have been chosen for some jobs, a new goroutine calls pull,
+// which must call [Feed.Take].
+func (q *Queue) BatchFeed(j Job, pull func()) *Feed {
+	f := q.Feed(j, nil)
+	f.pullBatch = pull
+	return f
+}
+
 // Offer adds n jobs of about size bytes each. A negative n withdraws jobs that have not been pulled. Offer returns
 // the actual change in the number of jobs.
 func (f *Feed) Offer(n, size int) int {
@@ -63,18 +76,14 @@ func (f *Feed) Offer(n, size int) int {
 	return n
 }
 
-// Bind must be called once for each attempt that is passed to pull, before the attempt is used. It keeps stored jobs in
-// order even though workers run in any order: it replaces *a with the oldest attempt that has not been bound yet.
-func (f *Feed) Bind(a *Attempt) {
-	if !f.q.key.Stored {
-		return
-	}
+// Take returns the attempts of a BatchFeed that have begun since the last call, oldest first. The caller must call
+// Finish for each.
+func (f *Feed) Take() []Attempt {
 	f.q.s.mu.Lock()
 	defer f.q.s.mu.Unlock()
-	oldest := f.unbound[0]
-	f.unbound = f.unbound[1:]
-	oldest.worker = a.worker
-	*a = oldest
+	batch := f.batch
+	f.batch = nil
+	return batch
 }
 
 func (f *Feed) Finish(a *Attempt, r *Result) {
@@ -115,7 +124,7 @@ func (f *Feed) Close() {
 
 func (f *Feed) dueLocked() int {
 	most := maxPulled
-	if f.quick >= maxQuick {
+	if f.quick >= maxQuick && f.pullBatch == nil {
 		most = maxQuick
 	}
 	return min(f.offered, max(most-f.pulled, 0))
@@ -182,8 +191,13 @@ func (f *Feed) serveWaitingLocked(a Attempt, now time.Time) {
 func (f *Feed) handOverLocked(a Attempt) {
 	f.offered--
 	f.pulled++
-	if f.q.key.Stored {
-		f.unbound = append(f.unbound, a)
+	if f.pullBatch != nil {
+		if f.batch == nil {
+			f.batch = make([]Attempt, 0, min(f.offered+1, math.MaxUint8))
+			f.q.s.cfg.Go(f.pullBatch)
+		}
+		f.batch = append(f.batch, a)
+		return
 	}
 	if f.finishing != nil {
 		f.finishing.next = a

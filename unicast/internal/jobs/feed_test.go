@@ -9,7 +9,6 @@ import (
 // backlog offers n jobs that take a second each.
 func (g *fakeGroup) backlog(topic, label string, n int, avoid ...string) (f *Feed) {
 	f = g.queue(topic).Feed(Job{Costly: true, Avoid: avoid}, func(a Attempt) {
-		f.Bind(&a)
 		f.Finish(&a, g.deliver(&a, label, time.Second))
 	})
 	g.Cleanup(f.Close)
