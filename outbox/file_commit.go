@@ -216,7 +216,6 @@ func (o *Outbox) submit(p *op) error {
 	}
 	if p.size > 0 {
 		if err := o.mayReserveLocked(p.node, p.size); err != nil {
-			o.hurryLocked() // finished jobs may be about to free space
 			return err
 		}
 	}

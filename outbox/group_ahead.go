@@ -161,7 +161,8 @@ func (p *pool) unassignOverdue() {
 	now := time.Now()
 	p.o.mu.Lock()
 	for id, u := range p.o.unsent {
-		if id.Node == p.q.node && !now.Before(u.deadline) {
+		// A later scan could still read the assignment, and would take it for an attempt in flight.
+		if id.Node == p.q.node && id.Seq <= p.scanned && !now.Before(u.deadline) {
 			u.deadline = now.Add(recordInterval)
 			ops = append(ops, &op{patience: canWait, then: func(error) {}, apply: func(c *change) error {
 				c.unassignUnsent(id)

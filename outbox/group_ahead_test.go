@@ -2,6 +2,8 @@ package outbox_test
 
 import (
 	"context"
+	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -57,6 +59,18 @@ func TestAnObserverDoesNotWaitForTheNextJob(t *testing.T) {
 			poll(func() bool {
 				j, _ := f.front.Job(id)
 				return j.State == outbox.JobDone
+			})
+		},
+		"Show": func(f *farm, id outbox.ID) {
+			poll(func() bool {
+				_, err := f.front.Show(id)
+				return err != nil
+			})
+		},
+		"Counts": func(f *farm, _ outbox.ID) {
+			poll(func() bool {
+				counts, _ := f.front.Counts()
+				return len(counts) == 0
 			})
 		},
 		"List": func(f *farm, _ outbox.ID) {
@@ -177,6 +191,43 @@ func TestACrashAfterSendingFindsTheMember(t *testing.T) {
 		f.flush(time.Minute)
 		if runs := f.ran("job"); len(runs) != 1 {
 			t.Errorf("runs = %v, want one", runs)
+		}
+	})
+}
+
+// The calls of Remove are spread over the time in which the job is reassigned, so that one shares that commit.
+func TestRemoveSeesAReassignment(t *testing.T) {
+	onFarm(t, func(t *testing.T, f *farm) {
+		f.slowWorker("w1", 1, takes(0))
+		f.slowWorker("w2", 64, takes(time.Second))
+		time.Sleep(2 * time.Second)
+		f.warmUp(4)
+		f.Cut("w1")
+		for i, body := range numbered("", 16) {
+			id := f.put("@workers", "job", body, outbox.Options{})
+			var other sync.WaitGroup
+			other.Go(func() { f.put("nobody", "job", "keeps the disk busy", outbox.Options{}) })
+			time.Sleep(time.Duration(i) * commitTime / 8)
+			e, err := f.front.Remove(t.Context(), id)
+			other.Wait()
+			time.Sleep(50 * time.Millisecond)
+			if runs := f.ran(body); err != nil || len(runs) > 0 && !e.MaybeHandled {
+				t.Errorf("Remove = %+v, %v, and the job has the runs %v", e, err, runs)
+			}
+		}
+	})
+}
+
+func TestAHandledJobDoesNotFillTheOutbox(t *testing.T) {
+	onFarm(t, func(t *testing.T, f *farm) {
+		f.restartFront(outbox.Config{MaxBytes: 2 << 20})
+		f.worker("w1", 1, takes(0))
+		for range 4 {
+			f.put("@workers", "job", strings.Repeat("x", 1000<<10), outbox.Options{})
+			time.Sleep(50 * time.Millisecond)
+		}
+		if runs := len(f.ran("")); runs != 4 {
+			t.Errorf("got %d runs, want 4", runs)
 		}
 	})
 }

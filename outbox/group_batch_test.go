@@ -190,3 +190,35 @@ func TestKillsInTheMiddleOfABatch(t *testing.T) {
 		})
 	}
 }
+
+func TestLongJobsLeaveRoomForOtherCalls(t *testing.T) {
+	for name, isRelayed := range map[string]bool{"direct": false, "relayed": true} {
+		t.Run(name, func(t *testing.T) {
+			onFarm(t, func(t *testing.T, f *farm) {
+				const jobs = 300 // more than unicast.Config.InFlight
+				f.Start(f.config("relay"))
+				f.worker("w1", jobs+1, func(ctx context.Context, m unicast.Message) error {
+					if m.Topic == "quick" {
+						return nil
+					}
+					return takes(time.Hour)(ctx, m)
+				})
+				if isRelayed {
+					f.CutLink("front", "w1")
+					time.Sleep(30 * time.Second)
+				}
+				f.putTogether(numbered("", jobs)...)
+				time.Sleep(10 * time.Second)
+				if runs := len(f.ran("")); runs != jobs {
+					t.Errorf("%d jobs have started, want %d", runs, jobs)
+				}
+				f.put("@workers", "quick", "quick", outbox.Options{})
+				time.Sleep(time.Second)
+				if s := f.front.Stats(); s.Delivered != 1 {
+					t.Errorf("stats = %+v, want the quick job delivered", s)
+				}
+				f.Kill("w1")
+			})
+		})
+	}
+}

@@ -32,6 +32,7 @@ func (a outboxAPI) Backlog() ([]counts.Group, error) {
 func (a outboxAPI) GroupCounts() []counts.Group { return a.o.groupCounts() }
 
 func (o *Outbox) groupCounts() (groups []counts.Group) {
+	o.hurry()
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	for name, n := range o.countsLocked() {

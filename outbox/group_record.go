@@ -26,12 +26,15 @@ func (t *task) record(result codec.OutboxResult, next nextStep) {
 }
 
 // patienceFor lets the removal of a quick job wait for the commit that stores or assigns the next one. The member's
-// receipt keeps the job from running again in the meantime. Retries, and jobs that lack a task, would wait for it.
+// receipt keeps the job from running again in the meantime.
 func (t *task) patienceFor(result codec.OutboxResult) patience {
-	t.o.mu.Lock()
-	defer t.o.mu.Unlock()
+	o := t.o
+	o.mu.Lock()
+	defer o.mu.Unlock()
 	wasQuick := result.State == codec.AttemptHandled && time.Since(t.since) < maxRideDelay
-	if t.patience == canWait && wasQuick && len(t.retries) == 0 && 2*t.tasks <= t.o.cfg.maxTasks {
+	// Other jobs may need the space or the task, or wait for a success to end their backoff.
+	isAwaited := 8*(o.used+o.deadSize+o.reserved) > o.cfg.MaxBytes || 2*t.tasks > o.cfg.maxTasks || len(t.retries) > 0
+	if t.patience == canWait && wasQuick && !isAwaited {
 		return canRide
 	}
 	return t.patience

@@ -144,7 +144,7 @@ func (o *Outbox) describe(id ID, r *record) Entry {
 func (o *Outbox) describeAttempt(e *Entry, seqID ID, a assignment) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if o.unsent[seqID] != nil {
+	if u := o.unsent[seqID]; u != nil && u.to.attempt == a.attempt { // the current change may have replaced it
 		a = assignment{}
 	}
 	e.Member, e.Attempts = a.member, int(a.failures)
@@ -293,6 +293,7 @@ func jobIDs(tx kv.Tx, bucket []byte, from ID) iter.Seq2[ID, ID] {
 //
 // Other errors: ErrNotFound, ErrClosed, *StoreError.
 func (o *Outbox) Show(id ID) (Entry, error) {
+	o.hurry()
 	var e Entry
 	err := o.view(func(tx kv.Tx) error {
 		m := locate(tx, id)

@@ -29,6 +29,7 @@ type Receiver struct {
 
 // Receivers returns the receivers that have queued messages, sorted by name.
 func (o *Outbox) Receivers() []Receiver {
+	o.hurry()
 	all := o.queueStates()
 	for i, r := range all {
 		if codec.IsGroup(r.Node) {
@@ -102,6 +103,7 @@ type Count struct {
 //
 // Errors: ErrClosed, *StoreError.
 func (o *Outbox) Counts() ([]Count, error) {
+	o.hurry()
 	if err := o.view(func(kv.Tx) error { return nil }); err != nil {
 		return nil, fmt.Errorf("outbox: counts: %w", err)
 	}
