@@ -203,11 +203,15 @@ func TestRemoveSeesAReassignment(t *testing.T) {
 		time.Sleep(2 * time.Second)
 		f.warmUp(4)
 		f.Cut("w1")
-		for i, body := range numbered("", 16) {
+		for i, body := range numbered("", 24) {
 			id := f.put("@workers", "job", body, outbox.Options{})
 			var other sync.WaitGroup
-			other.Go(func() { f.put("nobody", "job", "keeps the disk busy", outbox.Options{}) })
-			time.Sleep(time.Duration(i) * commitTime / 8)
+			other.Go(func() {
+				for range 12 {
+					f.put("nobody", "job", "keeps the disk busy", outbox.Options{})
+				}
+			})
+			time.Sleep(time.Duration(i) * commitTime / 2)
 			e, err := f.front.Remove(t.Context(), id)
 			other.Wait()
 			time.Sleep(50 * time.Millisecond)

@@ -59,7 +59,7 @@ type FeedConfig struct {
 	// after members have reserved slots for them. A job is not resent after a broken connection; the caller must ask
 	// the member for the result instead.
 	//
-	// PullStored must call take once, and then Start or Release on each Claim, which stays valid until then. A member
+	// PullStored must call take once, and then Send, Start or Release on each Claim, which stays valid until then. A member
 	// starts its jobs in the order in which their claims were taken. Calls run concurrently.
 	PullStored func(take func() []Claim)
 }

@@ -278,8 +278,8 @@ func TestStoredReceiptsPreventDuplicates(t *testing.T) {
 func sendJob(t *testing.T, from *parley.Node, group string, job codec.OutboxJob) {
 	body, err := job.Append(nil)
 	check(t, err)
-	feed := wiring.FeedConfig{Group: group, Topic: job.Item.Topic, Reserved: "$outbox.job", Stored: true}
-	_, _, err = feedtest.Send(t.Context(), friend.Of(from.Mail), feed, body)
+	feed := wiring.FeedConfig{Group: group, Topic: job.Item.Topic, Reserved: "$outbox.job"}
+	_, _, err = feedtest.SendStored(t.Context(), friend.Of(from.Mail), feed, body)
 	check(t, err)
 }
 

@@ -431,16 +431,19 @@ func TestGroupFeed(t *testing.T) {
 			"w2@workers": {Group: "@workers", Avoid: []string{"w1"}},
 			"w1@label":   {Group: "@label", Members: []string{"w1"}, Avoid: []string{"w1"}},
 		} {
-			cfg.Topic, cfg.Reserved, cfg.Stored = "job", "$test", true
+			cfg.Topic, cfg.Reserved = "job", "$test"
 			mail, pulled := friend.Of(p.front.Mail), make(chan struct{})
-			cfg.Pull = func(wiring.Claim) { close(pulled) }
+			cfg.PullStored = func(take func() []wiring.Claim) {
+				take()[0].Release()
+				close(pulled)
+			}
 			unused := mail.Feed(cfg)
 			unused.Offer(1, 0)
 			<-pulled
 			unused.Close()
 
 			// The unused claim's slot must be released immediately, not by its lease expiring.
-			reply, member, err := feedtest.Send(p.within(100*time.Millisecond), mail, cfg, []byte(want[:2]))
+			reply, member, err := feedtest.SendStored(p.within(100*time.Millisecond), mail, cfg, []byte(want[:2]))
 			if string(reply) != want || member != want[:2] {
 				t.Errorf("%q from %q, %v; want %q", reply, member, err, want)
 			}
