@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"runtime"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -221,4 +222,21 @@ func TestLongJobsLeaveRoomForOtherCalls(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestTheReceiptOfALargeJobIsNotDelayed(t *testing.T) {
+	onFarm(t, func(t *testing.T, f *farm) {
+		const jobs = 20
+		w, _ := f.slowWorker("w1", 1, takes(0))
+		f.warmUp(1)
+		before := w.Inbox.Stats().Commits
+		for range jobs {
+			f.put("@workers", "job", strings.Repeat("x", 100<<10), outbox.Options{})
+			time.Sleep(commitTime / 2)
+		}
+		f.flush(time.Minute)
+		if commits := w.Inbox.Stats().Commits - before; commits < jobs*3/4 {
+			t.Errorf("the worker recorded %d large jobs in %d commits, want about one for each", jobs, commits)
+		}
+	})
 }

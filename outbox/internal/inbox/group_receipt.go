@@ -30,6 +30,10 @@ const (
 	maxUnsyncedBytes = 16 << 20
 )
 
+// maxDelayedJob is the size in bytes of the largest job whose receipt may wait for others. Until the sender has the
+// receipt, it may have to rewrite the job with each commit that changes a neighboring record.
+const maxDelayedJob = 64 << 10
+
 // commitReceipt commits the handler's writes together with the job's receipt, and then finishes the run. It releases the
 // job's slot before that if the sender allows it and the disk is keeping up.
 func (j *job) commitReceipt() {
@@ -37,7 +41,8 @@ func (j *job) commitReceipt() {
 	unsynced := j.unsynced.Add(weight)
 	slot := wiring.JobSlotOf(j.call)
 	freeEarly := slot != nil && unsynced <= maxUnsyncedBytes && !j.diskFails.Load()
-	j.tx.submit(freeEarly && j.output == nil, j.writeReceipt, func(err error, replies *flush.Batch) {
+	canWait := freeEarly && j.output == nil && len(j.Item.Body) <= maxDelayedJob
+	j.tx.submit(canWait, j.writeReceipt, func(err error, replies *flush.Batch) {
 		j.unsynced.Add(-weight)
 		j.diskFails.Store(err != nil)
 		if err != nil {
