@@ -197,6 +197,14 @@ func (v *view) countMembersLocked() {
 // version returns a number that increases whenever the table changes.
 func (v *view) version() uint64 { return v.generation.Load() }
 
+// settledVersion is like version, but waits for a change in progress, which may wake the caller before it advances the
+// version. Call it without Node.mu.
+func (v *view) settledVersion() uint64 {
+	v.node.mu.RLock()
+	defer v.node.mu.RUnlock()
+	return v.version()
+}
+
 func (v *view) counter() *atomic.Uint64 { return &v.generation }
 
 func (v *view) advance() {

@@ -122,7 +122,7 @@ const keptGroups = 1024
 
 // listGroup may verify certificates, so call it without n.mu.
 func (n *Node) listGroup(group string) *groupList {
-	version, trust := n.view.version(), trustStateOf(n.identity)
+	version, trust := n.view.settledVersion(), trustStateOf(n.identity)
 	if g, ok := n.groups.Get(group, keptGroups); ok && g.version == version && g.trust == trust {
 		return g
 	}
