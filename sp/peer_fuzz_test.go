@@ -10,6 +10,7 @@ import (
 	"net"
 	"os"
 	"runtime"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -156,6 +157,8 @@ func simpleRequest(b []byte) int {
 }
 
 type fuzzServer struct {
+	isConcurrent bool // the handlers may run and reply in any order
+
 	s       *Socket
 	mu      sync.Mutex
 	handled [][]byte
@@ -224,6 +227,11 @@ func (v *fuzzServer) check(t *testing.T, say []byte, piece byte, greets bool, li
 	if len(v.handled) != len(handled) {
 		t.Fatalf("%d messages handled, want %d", len(v.handled), len(handled))
 	}
+	if v.isConcurrent {
+		slices.SortFunc(handled, bytes.Compare)
+		slices.SortFunc(v.handled, bytes.Compare)
+		heard = inOrderOf(c.output, heard)
+	}
 	for i, b := range handled {
 		if !bytes.Equal(v.handled[i], b) {
 			t.Fatalf("message %d: % x, want % x", i, v.handled[i], b)
@@ -233,6 +241,25 @@ func (v *fuzzServer) check(t *testing.T, say []byte, piece byte, greets bool, li
 	if ends && heard != nil && !bytes.HasPrefix(heard, c.output) || !ends && !bytes.Equal(heard, c.output) {
 		t.Fatalf("the peer received % x, want % x", c.output, heard)
 	}
+}
+
+// inOrderOf rearranges the frames of want, which follow a header, so that as many as possible match those of got.
+func inOrderOf(got, want []byte) []byte {
+	if len(got) < wire.HeaderSize || len(want) < wire.HeaderSize {
+		return want
+	}
+	left, _ := simpleFrames(want[wire.HeaderSize:], len(want))
+	arranged := bytes.Clone(want[:wire.HeaderSize])
+	for len(left) > 0 {
+		rest := got[min(len(arranged), len(got)):]
+		next := max(0, slices.IndexFunc(left, func(b []byte) bool {
+			frame := conntest.Frame(b)
+			return bytes.HasPrefix(rest, frame) || bytes.HasPrefix(frame, rest)
+		}))
+		arranged = append(arranged, conntest.Frame(left[next])...)
+		left = slices.Delete(left, next, next+1)
+	}
+	return arranged
 }
 
 func seedListenerInputs(f *testing.F, header string) {
@@ -261,7 +288,7 @@ func seedListenerInputs(f *testing.F, header string) {
 
 func FuzzStrangerReplier(f *testing.F) {
 	seedListenerInputs(f, "\x00SP\x00\x00\x30\x00\x00")
-	v := &fuzzServer{}
+	v := &fuzzServer{isConcurrent: true}
 	rep, err := ListenReplier("tcp://127.0.0.1:0", func(_ context.Context, in Inbound) []byte {
 		v.take(in.Body)
 		switch len(in.Body) % 4 {

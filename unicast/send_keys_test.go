@@ -140,7 +140,11 @@ func TestNewKeysAreRefusedAtTheLimit(t *testing.T) {
 					t.Fatal(err)
 				}
 				time.Sleep(9 * time.Minute)
-				if err := wantFailure(t, send("c"), unicast.NotDelivered, unicast.ErrBusy); !strings.Contains(err.Error(), name+" its limit of 2") {
+				refusal := send("c")
+				if failure, ok := errors.AsType[*unicast.Error](refusal); ok && to != "w1" && failure.Outcome == unicast.Unknown {
+					// A busy owner is asked until the deadline, which may pass while an attempt is in transit.
+					wantFailure(t, refusal, unicast.Unknown, context.DeadlineExceeded)
+				} else if err := wantFailure(t, refusal, unicast.NotDelivered, unicast.ErrBusy); !strings.Contains(err.Error(), name+" its limit of 2") {
 					t.Errorf("got %v, want the limit", err)
 				}
 				if err := send("a"); err != nil || handled.of("a") != 1 {
