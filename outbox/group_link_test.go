@@ -70,10 +70,10 @@ func TestGroupBusyTopicsDelayNoOther(t *testing.T) {
 		for i := range 200 {
 			f.put("@workers", fmt.Sprint("video.", i), "", outbox.Options{})
 		}
-		f.put("@workers", "mail", "", outbox.Options{})
-		time.Sleep(100 * time.Millisecond)
-		if s := f.front.Stats(); s.Delivered != 1 || s.Batches != 2 {
-			t.Errorf("stats = %+v, want Delivered 1 and Batches 2", s)
+		begun := time.Now()
+		f.wait(f.put("@workers", "mail", "", outbox.Options{}))
+		if s, took := f.front.Stats(), time.Since(begun); s.Delivered != 1 || s.Batches != 2 || took > 100*time.Millisecond {
+			t.Errorf("after %v, stats = %+v, want Delivered 1 and Batches 2 within 100ms", took, s)
 		}
 	})
 }

@@ -53,8 +53,8 @@ type pool struct {
 	scanned   uint64 // every message up to this sequence number is in a backlog, or has a task or a retry
 	due       int    // messages in all backlogs
 	topics    map[topicKey]*topicState
-	blocked   []*backlog        // FIFO of backlogs that are waiting for task or feed capacity
-	grown     map[*backlog]bool // backlogs that the current scan has extended
+	blocked   []*backlog // FIFO of backlogs that are waiting for task or feed capacity
+	grown     []*backlog // backlogs that the current scan has extended, in the order of their messages
 	feeds     int
 	tasks     int
 	bound     map[uint64]*task  // by sequence number
@@ -68,10 +68,7 @@ type pool struct {
 
 func (o *Outbox) deliverToGroup(q *queue) {
 	ctx, cancel := context.WithCancel(o.delivering)
-	p := &pool{
-		o: o, q: q, ctx: ctx, topics: make(map[topicKey]*topicState), grown: make(map[*backlog]bool),
-		bound: make(map[uint64]*task), retries: make(map[uint64]*retry),
-	}
+	p := &pool{o: o, q: q, ctx: ctx, topics: make(map[topicKey]*topicState), bound: make(map[uint64]*task), retries: make(map[uint64]*retry)}
 	defer p.end()
 	defer cancel()
 	o.mu.Lock()
@@ -173,10 +170,10 @@ func (p *pool) scan() error {
 func (p *pool) offerScanned() {
 	p.o.mu.Lock()
 	defer p.o.mu.Unlock()
-	for b := range p.grown {
+	for _, b := range p.grown {
 		p.offerLocked(b)
 	}
-	clear(p.grown)
+	p.grown = nil
 }
 
 // startOverLocked empties all backlogs, so that the following scans refill them with the remaining messages. o.mu is
@@ -222,7 +219,9 @@ func (p *pool) addLocked(seq uint64, r *record, size int, a assignment) {
 	default:
 		b := p.topicStateLocked(topicKey{r.topic, false}).backlogOf(m, nil)
 		p.insertLocked(b, len(b.messages), m)
-		p.grown[b] = true
+		if n := len(p.grown); n == 0 || p.grown[n-1] != b {
+			p.grown = append(p.grown, b)
+		}
 	}
 }
 
