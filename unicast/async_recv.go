@@ -60,13 +60,13 @@ func (m *Messenger) start(e *execution, env *codec.Envelope, in *sp.Inbound) {
 
 // startReserved is like start, but for a job on a reserved topic.
 func (m *Messenger) startReserved(e *execution, env *codec.Envelope, in *sp.Inbound) {
-	limiter, _ := m.groups.limiters.Load(env.Topic)
-	starter, ok := limiter.(wiring.JobStarter)
-	if !ok {
+	found, _ := m.groups.limiters.Load(env.Topic)
+	reserved, _ := found.(reservedSlots)
+	if reserved.start == nil {
 		return
 	}
 	if later, _, ok := inbound.Later(in); ok {
-		starter.StartJob(m.withCaller(e.handlerContext(env), in), env.From, ownedBody(in, env.Body), m.newPending(e, env, later).Finish)
+		reserved.start(m.withCaller(e.handlerContext(env), in), env.From, ownedBody(in, env.Body), m.newPending(e, env, later).Finish)
 	}
 }
 

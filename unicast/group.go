@@ -169,7 +169,7 @@ type groups struct {
 	stopServing context.CancelFunc
 	tickets     ticketCount
 	background  *Slots   // bounds pushes and Accepted messages for handlers without a limit
-	limiters    sync.Map // maps reserved topics to Limiters
+	limiters    sync.Map // maps reserved topics to reservedSlots
 	counters    sync.Map // maps group names to *groupCounters
 }
 

@@ -56,7 +56,7 @@ func (g *groups) slotsFor(j *codec.Job, topic string) *jobs.Slots {
 		return g.m.handlerSlots(j.Group, topic).unwrap()
 	}
 	if l, ok := g.limiters.Load(topic); ok {
-		return l.(Limiter).Slots(j.Group, j.Topic).unwrap()
+		return l.(reservedSlots).Slots(j.Group, j.Topic).unwrap()
 	}
 	return g.m.handlerSlots(j.Group, j.Topic).unwrap()
 }

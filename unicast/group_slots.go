@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/internal/text/display"
+	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/unicast/internal/jobs"
 )
 
@@ -138,12 +139,18 @@ func (m *Messenger) handlerSlots(group, topic string) *Slots {
 	}
 }
 
+type reservedSlots struct {
+	Limiter
+	start wiring.JobStarter
+}
+
 // ReserveSlots makes jobs that are sent to a reserved topic use the slots of l instead of the Handler's slots.
-// If l is a wiring.JobStarter, it also gets the jobs from other nodes. Passing nil restores the default.
-func (a messengerAPI) ReserveSlots(topic string, l Limiter) {
+// Passing nil restores the default. If start is not nil, the jobs from other nodes go to it instead of the topic's
+// function.
+func (a messengerAPI) ReserveSlots(topic string, l Limiter, start wiring.JobStarter) {
 	if l == nil {
 		a.m.groups.limiters.Delete(topic)
 	} else {
-		a.m.groups.limiters.Store(topic, l)
+		a.m.groups.limiters.Store(topic, reservedSlots{l, start})
 	}
 }

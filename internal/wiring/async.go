@@ -54,9 +54,6 @@ type Pending interface {
 	Deadline() time.Time // when the sender stops waiting
 }
 
-// JobStarter is the asynchronous form of the function that is reserved for a topic of jobs.
-type JobStarter interface {
-	// StartJob takes ownership of body, and must not block. It must arrange for answer to be called once, as
-	// [Pending.Finish] would be.
-	StartJob(ctx context.Context, from string, body []byte, answer func(reply []byte, err error, b *flush.Batch))
-}
+// JobStarter is the asynchronous form of the function that is reserved for a topic of jobs. It takes ownership of body,
+// and must not block. It must arrange for answer to be called once, as [Pending.Finish] would be.
+type JobStarter func(ctx context.Context, from string, body []byte, answer func(reply []byte, err error, b *flush.Batch))

@@ -50,7 +50,7 @@ type lingeringMailbox interface {
 
 type groupMailbox interface {
 	Slots(group, topic string) *unicast.Slots
-	ReserveSlots(topic string, l unicast.Limiter)
+	ReserveSlots(topic string, l unicast.Limiter, start wiring.JobStarter)
 }
 
 var (

@@ -5,6 +5,6 @@
 // was handled. That record makes a redelivery harmless. For messages to a node it is a watermark per sender, and for
 // group jobs it is a receipt per job.
 //
-// A batch for this node enters at [Inbox.Accept] in batch.go. A job for a group enters at StartJob in group_job.go.
+// A batch for this node enters at [Inbox.Accept] in batch.go. A job for a group enters at startJob in group_job.go.
 // Both reach the disk through the goroutine in worker.go. docs/internals/outbox.md describes the design.
 package inbox

@@ -79,7 +79,7 @@ func (b *Inbox) serveGroups() error {
 		return nil, &refusal{codec.StatusNoHandler, unicast.ErrNoListener}
 	})
 	m.reopened = m.reopened || err != nil
-	limits.ReserveSlots(protocol.TopicOutboxJob, m)
+	limits.ReserveSlots(protocol.TopicOutboxJob, m, m.startJob)
 	return errors.Join(b.mailbox.Reserve(protocol.TopicOutboxResult, m.answerQuery), b.mailbox.Reserve(protocol.TopicOutboxJob, m.acceptJob))
 }
 
@@ -87,7 +87,7 @@ func (b *Inbox) stopServingGroups() {
 	if limits := b.deps.groups; limits != nil {
 		_ = b.mailbox.Reserve(protocol.TopicOutboxJob, nil)
 		_ = b.mailbox.Reserve(protocol.TopicOutboxResult, nil)
-		limits.ReserveSlots(protocol.TopicOutboxJob, nil)
+		limits.ReserveSlots(protocol.TopicOutboxJob, nil, nil)
 	}
 }
 

@@ -43,9 +43,9 @@ type job struct {
 	output     *codec.OutboxOutput
 }
 
-// StartJob handles a group job in the slot that the mailbox has acquired for it. The job continues after ctx is done,
+// startJob handles a group job in the slot that the mailbox has acquired for it. The job continues after ctx is done,
 // because the sender will query the result.
-func (m *groupMember) StartJob(ctx context.Context, peer string, body []byte, answer func([]byte, error, *flush.Batch)) {
+func (m *groupMember) startJob(ctx context.Context, peer string, body []byte, answer func([]byte, error, *flush.Batch)) {
 	if !m.beginCall() {
 		answer(nil, &refusal{codec.StatusClosing, store.ErrClosed}, nil)
 		return
@@ -54,10 +54,10 @@ func (m *groupMember) StartJob(ctx context.Context, peer string, body []byte, an
 	m.goroutines.Go(func() { j.serve(peer, body) })
 }
 
-// acceptJob is the blocking form of StartJob.
+// acceptJob is the blocking form of startJob.
 func (m *groupMember) acceptJob(ctx context.Context, peer string, body []byte) (reply []byte, err error) {
 	answered := make(chan struct{})
-	m.StartJob(ctx, peer, body, func(r []byte, e error, _ *flush.Batch) {
+	m.startJob(ctx, peer, body, func(r []byte, e error, _ *flush.Batch) {
 		reply, err = r, e
 		close(answered)
 	})

@@ -99,7 +99,7 @@ type Inbox struct {
 	served     map[string]uint64 // by sender, serveCount when it was last served; used only by the worker
 	serveCount uint64
 	swept      time.Time      // time of the last search for idle streams; used only by the worker
-	calls      sync.WaitGroup // running calls of Accept, StartJob, Update and View
+	calls      sync.WaitGroup // running calls of Accept, startJob, Update and View
 
 	unstored map[string][]byte // writes to outputBucket that are waiting for disk space; used only by the worker
 

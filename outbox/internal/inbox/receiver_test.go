@@ -51,15 +51,15 @@ func newNode() *fullNode {
 	}
 }
 
-func (n *fullNode) Name() string                             { return n.name }
-func (n *fullNode) Instance() uint64                         { return n.instance }
-func (n *fullNode) MaxReserved() int                         { return n.maxMessage }
-func (n *fullNode) RoundTrip(string) time.Duration           { return n.roundTrip }
-func (n *fullNode) Linger(l wiring.Lingerer)                 { n.lingerer = l }
-func (n *fullNode) Slots(_, _ string) *unicast.Slots         { return n.slots }
-func (n *fullNode) ReserveSlots(_ string, l unicast.Limiter) { n.limiter = l }
-func (n *fullNode) Failing() *failing.Table                  { return &n.streaks }
-func (n *fullNode) NoteHandled(string, error)                {}
+func (n *fullNode) Name() string                                                  { return n.name }
+func (n *fullNode) Instance() uint64                                              { return n.instance }
+func (n *fullNode) MaxReserved() int                                              { return n.maxMessage }
+func (n *fullNode) RoundTrip(string) time.Duration                                { return n.roundTrip }
+func (n *fullNode) Linger(l wiring.Lingerer)                                      { n.lingerer = l }
+func (n *fullNode) Slots(_, _ string) *unicast.Slots                              { return n.slots }
+func (n *fullNode) ReserveSlots(_ string, l unicast.Limiter, _ wiring.JobStarter) { n.limiter = l }
+func (n *fullNode) Failing() *failing.Table                                       { return &n.streaks }
+func (n *fullNode) NoteHandled(string, error)                                     {}
 
 func (n *fullNode) NoteForbidden(from, kind, topic string) {
 	n.log.Write([]byte("forbidden: " + from + " " + kind + " " + topic + "\n"))
