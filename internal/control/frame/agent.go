@@ -28,7 +28,8 @@ type FromAgent struct {
 	Receipt   *api.Receipt   `json:"receipt,omitempty"`   // result of broadcast
 	Published *api.Published `json:"published,omitempty"` // result of publish
 	Job       *api.Job       `json:"job,omitempty"`       // result of job
-	Audience  *api.Audience  `json:"audience,omitempty"`  // result of audience
+	Audience  *api.Audience  `json:"audience,omitempty"`  // result of audience; attached, for a query
+	Parallel  int            `json:"parallel,omitempty"`  // attached, for a query
 	Members   []api.Member   `json:"members,omitempty"`   // result of members
 
 	Maps    []api.MapInfo `json:"maps,omitempty"`    // result of maps

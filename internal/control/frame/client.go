@@ -22,6 +22,9 @@ type FromClient struct {
 	Headers codec.Headers
 	Timeout time.Duration // 0 means the default
 
+	Parallel int  // query, which also has the fields of a request
+	FailFast bool // query
+
 	Listener   api.ListenOptions // listen and subscribe
 	Map        MapFields
 	Job        api.JobCall // job frames, which may also set Timeout
@@ -88,7 +91,7 @@ func (f *FromClient) Append(b []byte) []byte {
 		b = appendField(b, field.name, field.in(f))
 	}
 	// Write an empty topic explicitly, because omitting the field would select the default topic.
-	if (f.IsMessage() || f.Type == TypeAudience) && f.Topic == "" {
+	if (f.IsMessage() || f.Type == TypeAudience || f.Type == TypeQuery) && f.Topic == "" {
 		b = append(b, `,"topic":""`...)
 	}
 	if !layout.hasBody || len(f.Body) == 0 {

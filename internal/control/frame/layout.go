@@ -90,6 +90,7 @@ var layouts = map[string]layout{
 		{name: "alive", in: func(f *FromClient) any { return &f.Alive }},
 		fieldTimeout,
 	}},
+	TypeQuery: queryLayout(),
 	TypeJob: {fields: []field{
 		{name: "id", in: func(f *FromClient) any { return &f.Job.ID }},
 		{name: "action", in: func(f *FromClient) any { return &f.Job.Action }},
@@ -123,6 +124,17 @@ func messageLayout(kind, receiver string) layout {
 		fields = append(fields, field{name: o.Name, option: &o, in: func(f *FromClient) any { return o.In(&f.SendOptions) }})
 	}
 	return layout{fields: fields, hasBody: true}
+}
+
+func queryLayout() layout {
+	l := messageLayout(api.KindRequest, api.ParamTo)
+	l.fields = slices.DeleteFunc(l.fields, func(f field) bool { return f.name == api.OptionOwner.Name })
+	l.fields = append(l.fields,
+		field{name: "alive", in: func(f *FromClient) any { return &f.Alive }},
+		field{name: "parallel", in: func(f *FromClient) any { return &f.Parallel }},
+		field{name: "fail_fast", in: func(f *FromClient) any { return &f.FailFast }},
+	)
+	return l
 }
 
 func answerLayout() layout {

@@ -105,7 +105,7 @@ func (f *FromClient) takeFields(layout layout, given map[string]json.RawMessage)
 	switch {
 	case namesGroup && f.Type == api.KindBroadcast:
 		err = api.CheckBroadcastGroup(f.Node, api.InFrame)
-	case namesGroup && f.Type == TypeAudience:
+	case namesGroup && (f.Type == TypeAudience || f.Type == TypeQuery):
 		err = api.CheckQueryTarget(f.Node, api.InFrame)
 	}
 	if err != nil {
@@ -122,7 +122,7 @@ func (f *FromClient) takeField(given map[string]json.RawMessage, field field) er
 		return err
 	case isEmpty:
 		err = field.option.EmptyError(api.InFrame)
-	case f.IsMessage():
+	case f.IsMessage(), f.Type == TypeQuery:
 		err = field.option.Accept(&f.SendOptions, api.InFrame)
 	}
 	if err != nil {
@@ -132,7 +132,7 @@ func (f *FromClient) takeField(given map[string]json.RawMessage, field field) er
 }
 
 func (f *FromClient) setDefaults() {
-	if f.IsMessage() && f.Type != api.KindPublish || f.Type == TypeAudience {
+	if f.IsMessage() && f.Type != api.KindPublish || f.Type == TypeAudience || f.Type == TypeQuery {
 		f.Topic = api.DefaultTopic
 	}
 }
