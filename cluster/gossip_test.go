@@ -184,6 +184,10 @@ func TestWriteToStalledPeerCanBeInterrupted(t *testing.T) {
 		if err := a.port.Write(ctx, "mute", make([]byte, 16<<20)); !errors.Is(err, cause) {
 			t.Errorf("after the deadline: got %v, want the context's cause", err)
 		}
+		// If a Write returned once the socket had its payload, the next payload could overtake it.
+		if err := a.port.Write(t.Context(), "mute", []byte("small")); err == nil {
+			t.Error("a Write succeeded before the peer had read it")
+		}
 		time.AfterFunc(50*time.Millisecond, func() { _ = a.Close() })
 		if err := a.port.Write(context.Background(), "mute", make([]byte, 16<<20)); !errors.Is(err, ErrClosed) {
 			t.Errorf("after Close: got %v, want ErrClosed", err)

@@ -106,14 +106,17 @@ func (n *Node) sendWithFallback(r *roster.Record, msg []byte) error {
 }
 
 // sendStream sends a user message over a new connection, which is closed when ctx is done.
+//
+// It waits until the peer has closed the connection, which memberlist does after it has passed the message on.
+// Consecutive messages therefore arrive in order. The wait also keeps the socket open, without which a private node
+// cannot identify its caller.
 func (n *Node) sendStream(ctx context.Context, r *roster.Record, msg []byte) error {
 	ticket, end := n.transport.NewTicket(ctx, n.dialer.anyPath(r))
 	defer end()
 	addr := n.dialer.Addr(r)
 	to := &memberlist.Node{Name: ticket.Name, Addr: addr.Addr().AsSlice(), Port: addr.Port()}
 	err := n.ml.SendReliable(to, msg)
-	if err == nil && r.Cookie != "" {
-		// A private node can identify its caller only while the caller's socket is open.
+	if err == nil {
 		err = ticket.AwaitClose(n.settings.streamTimeout())
 	}
 	return explainHandshake(n.identity, err)

@@ -71,8 +71,8 @@ type GossipPort interface {
 	// caller must never modify request. The error is a *GossipCallError. An outdated node takes no calls.
 	Call(ctx context.Context, node string, request []byte) ([]byte, error)
 
-	// Write sends payload to the consumer of a node in a memberlist stream, which is not acknowledged. The error is a
-	// *GossipCallError.
+	// Write sends payload to the consumer of a node in a memberlist stream, which has no reply. Consecutive payloads
+	// arrive in order. The error is a *GossipCallError.
 	Write(ctx context.Context, node string, payload []byte) error
 
 	// ForwardToLeaves queues payloads for the leaves of this home, if there are any. It does not block.
