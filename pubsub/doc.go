@@ -34,8 +34,8 @@
 // a publisher restarts, a message from its old instance that arrives after one from the new instance is dropped and
 // reported as missed.
 //
-// A slow link applies backpressure to the publisher, but a slow handler does not. [Topics.Publish] describes when a
-// publisher stops waiting for a node.
+// A slow link or handler applies backpressure to the publisher. [Topics.Publish] describes when a publisher stops
+// waiting for a receiver.
 //
 // Each [Group] receives one additional copy, which goes to an available member. Group messages are unordered.
 //

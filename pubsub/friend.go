@@ -40,3 +40,15 @@ func (topicsAPI) AwaitConsumer(f func(context.Context)) SubscribeOption {
 func (topicsAPI) AlsoMatch(patterns []string) SubscribeOption {
 	return func(s *Subscription) { s.extraPatterns = patterns }
 }
+
+// Untrusted is an option for a subscription that must not slow publishers down for longer than Config.MaxLag, even if
+// that would delay no other subscription.
+func (topicsAPI) Untrusted() SubscribeOption {
+	return func(s *Subscription) { s.isUntrusted = true }
+}
+
+// TryPublish is like Publish without options, but fails instead of waiting. On error, nothing was published, unless the
+// error is ErrIncomplete.
+func (a topicsAPI) TryPublish(ctx context.Context, topic string, body []byte) (Receipt, error) {
+	return a.t.Publish(ctx, topic, body, withoutWaiting)
+}

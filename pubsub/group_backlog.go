@@ -124,9 +124,10 @@ type groupBacklog struct {
 	feed    wiring.Feed // nil if the jobs have no subscriber
 	offered int         // jobs offered to feed and not yet pulled
 
-	jobs    int            // waiting and in-flight jobs
-	memory  budget.Account // not charged for jobs that Publish waits for
-	waiters waitQueue      // blocked Publish calls; see publish_backpressure.go
+	jobs      int            // waiting and in-flight jobs
+	memory    budget.Account // not charged for jobs that Publish waits for
+	lastTaken time.Time      // when a member last took a job, or the backlog was created
+	waiters   waitQueue      // blocked Publish calls; see publish_backpressure.go
 }
 
 func (x *publisher) placeLocked(j *groupJob) {
@@ -216,7 +217,7 @@ func (x *publisher) backlogLocked(j *groupJob, key backlogKey, members []*peer) 
 	if b := q.backlogs[key]; b != nil {
 		return b
 	}
-	b := &groupBacklog{key: key, memory: friend.Of(x.mail).Budget().Account(0)}
+	b := &groupBacklog{key: key, lastTaken: time.Now(), memory: friend.Of(x.mail).Budget().Account(0)}
 	q.backlogs[key] = b
 	if members == nil {
 		return b
@@ -244,6 +245,7 @@ func (b *groupBacklog) offer() {
 // jobs have since been moved or dropped.
 func (x *publisher) takeOldestLocked(b *groupBacklog) *groupJob {
 	b.offered--
+	b.lastTaken = time.Now()
 	defer b.offer()
 	for b.waiting.Len() > 0 {
 		j := b.waiting.Front().Value.(*groupJob)
@@ -277,6 +279,9 @@ func (x *publisher) leaveBacklogLocked(j *groupJob) {
 	}
 	if !b.key.awaited {
 		b.memory.Release(j.cost())
+	}
+	if len(b.waiters.waiters) > 0 {
+		x.progress.Notify()
 	}
 	j.backlog = nil
 	b.jobs--

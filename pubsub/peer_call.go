@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"sync/atomic"
+	"time"
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/limit/budget"
@@ -26,9 +27,10 @@ const (
 // decodes the messages as it handles them.
 type run struct {
 	codec.TopicRun
-	from   string
-	since  uint64  // orders the instances of the publishing node; later instances have larger values
-	result *result // set only for an Acked message
+	from    string
+	arrived time.Time
+	since   uint64  // orders the instances of the publishing node; later instances have larger values
+	result  *result // set only for an Acked message
 
 	// These fields manage the memory of the bodies; see pubsub_buffers.go.
 	buffer  *pooledBuffer // nil if the bodies are not pooled

@@ -3,6 +3,7 @@ package pubsub
 import (
 	"cmp"
 	"context"
+	"errors"
 	"slices"
 	"time"
 
@@ -23,6 +24,8 @@ const (
 	// must exceed what a budget.Account reserves in advance, or the check would always pass.
 	spareBytes = 80 << 10
 )
+
+var errWouldWait = errors.New("the message would have to wait")
 
 // A waiter is a Publish call that is blocked on full queues. It joins the waitQueue of each queue that had no space
 // for it. Later messages leave space for earlier waiters, so small messages cannot starve a large one.
@@ -48,6 +51,8 @@ type plan struct {
 	fullPeers  []*peer
 	fullGroups []*groupRoute
 
+	mustNotWait bool // an input: fail with errWouldWait instead of waiting
+
 	isUnconfirmed bool  // the topic directory has not reported all subscribers of the topic
 	notJoined     error // set if this node has reached none of its seeds
 }
@@ -67,8 +72,16 @@ func (x *publisher) awaitPlanLocked(ctx context.Context, to *plan, h *codec.Topi
 	}
 	var began, beganSearch time.Time
 	var w *waiter
+	var err error
+	sleep := func(pause time.Duration) {
+		if to.mustNotWait {
+			err = errWouldWait
+		} else {
+			x.awaitLocked(ctx, pause)
+		}
+	}
 	for {
-		err := ctx.Err()
+		err = cmp.Or(err, ctx.Err())
 		if x.closed {
 			err = ErrClosed
 		}
@@ -86,7 +99,7 @@ func (x *publisher) awaitPlanLocked(ctx context.Context, to *plan, h *codec.Topi
 				beganSearch = time.Now()
 			}
 			if pause := x.directoryWaitLocked(beganSearch); pause > 0 {
-				x.awaitLocked(ctx, pause)
+				sleep(pause)
 				continue
 			}
 		}
@@ -95,7 +108,7 @@ func (x *publisher) awaitPlanLocked(ctx context.Context, to *plan, h *codec.Topi
 				began = time.Now()
 			}
 			if pause := x.interestWaitLocked(began); pause > 0 {
-				x.awaitLocked(ctx, pause)
+				sleep(pause)
 				continue
 			}
 			x.exemptSilentPeersLocked()
@@ -127,12 +140,11 @@ func (x *publisher) awaitPlanLocked(ctx context.Context, to *plan, h *codec.Topi
 			switch b := x.groups[g.name].backlogOf(g, h, size); {
 			case b == nil || isAcked: // Acked messages have a separate, unlimited backlog
 			case x.backlogHasSpaceLocked(b, b.waiters.bytesBefore(w, x.cfg.QueueBytes-b.memory.Held())):
-			case x.linksAreFullLocked(to.route):
-				// The network is the bottleneck, so apply backpressure to the publisher.
+			case x.deservesWaitLocked(b, to.route) || x.linksAreFullLocked(to.route):
 				w = x.addWaiterLocked(&b.waiters, w, h.Size()+size)
-				pause = measureEvery // poll, because jobs finish in any order and do not all signal progress
+				pause = measureEvery // poll, because nothing signals a stall
 			case !x.backlogHasSpaceLocked(b, 0):
-				// Drop the copy: the members are the bottleneck, or waiting would delay another receiver.
+				// Drop the copy: the members have stalled, or waiting would delay another receiver.
 				to.fullGroups = append(to.fullGroups, g)
 			}
 		}
@@ -140,7 +152,7 @@ func (x *publisher) awaitPlanLocked(ctx context.Context, to *plan, h *codec.Topi
 			w.leave()
 			return nil
 		}
-		x.awaitLocked(ctx, pause)
+		sleep(pause)
 	}
 }
 
@@ -253,27 +265,35 @@ func (x *publisher) roundTripToLocked(p *peer) time.Duration {
 }
 
 // anotherKeepsUpLocked reports whether a receiver on route other than slow is keeping up, and would be delayed if
-// Publish waited. Local subscriptions do not count, because otherwise a low-bandwidth link would never apply
-// backpressure.
+// Publish waited. Local subscriptions count only against slow subscribers, because otherwise a low-bandwidth link would
+// never apply backpressure.
 func (x *publisher) anotherKeepsUpLocked(slow *peer, route *route) bool {
-	isRemote := func(p *peer) bool { return p != slow && p.instance != x.self() }
+	counts := func(p *peer) bool { return p != slow && (p.instance != x.self() || slow.isHeld()) }
 	for _, p := range route.peers {
-		if isRemote(p) && p.lag() < x.cfg.MaxLag/2 && x.hasSpaceLocked(p, 0) {
+		if counts(p) && p.lag() < x.cfg.MaxLag/2 && x.hasSpaceLocked(p, 0) {
 			return true
 		}
 	}
 	for _, g := range route.groups {
 		q := x.groups[g.name]
-		if slices.ContainsFunc(g.members, isRemote) && (q == nil || q.fullest() < x.cfg.QueueBytes/8) {
+		if slices.ContainsFunc(g.members, counts) && (q == nil || q.fullest() < x.cfg.QueueBytes/8) {
 			return true
 		}
 	}
 	return false
 }
 
-// linksAreFullLocked reports whether the links to all remote receivers of route are saturated. Only then does Publish
-// wait for a group's full backlog. If the group's members are slow, or waiting would delay a receiver with an idle
-// link, the group's copy is dropped immediately.
+// deservesWaitLocked reports whether the members of a full backlog are working it off, and are not delaying another
+// receiver on route by more than Config.MaxLag.
+func (x *publisher) deservesWaitLocked(b *groupBacklog, route *route) bool {
+	oldest := b.waiting.Front()
+	isAlone := len(route.peers)+len(route.groups) == 1
+	mayLag := isAlone || x.cfg.MaxLag < 0 || oldest == nil || time.Since(oldest.Value.(*groupJob).created) < x.cfg.MaxLag
+	return mayLag && time.Since(b.lastTaken) < handlerStall
+}
+
+// linksAreFullLocked reports whether the links to all remote receivers of route are saturated. The network is then the
+// bottleneck, so waiting for a group's full backlog delays nobody.
 func (x *publisher) linksAreFullLocked(route *route) bool {
 	receivers := slices.Clone(route.peers)
 	for _, g := range route.groups {

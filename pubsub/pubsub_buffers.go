@@ -37,7 +37,13 @@ func (b *pooledBuffer) release() {
 	bufferPools[class].Put(b)
 }
 
-func (r *run) cost() int { return 128 + r.Size() + cap(r.Bodies) }
+// runOverhead is the approximate size of a run in bytes, excluding its head and bodies.
+const runOverhead = 128
+
+func (r *run) cost() int { return runOverhead + r.Size() + cap(r.Bodies) }
+
+// maxCost returns an upper bound for the cost of r after copyFor, which rounds the capacity up.
+func (r *run) maxCost() int { return runOverhead + r.Size() + len(r.Bodies)*3/2 + 16 }
 
 // shareLocked queues r for subs, each of which must call r.finish. x.mu is held.
 func (x *subscriber) shareLocked(r *run, subs []*Subscription) {

@@ -94,17 +94,19 @@ type Subscription struct {
 	onLagged      func(int)
 	parallel      int // written with subscriber.mu and mu held
 	borrows       bool
+	isUntrusted   bool   // see topicsAPI.Untrusted
 	revision      uint64 // the revision of this node's subscriptions after this one was added
 	era           uint64 // the directory's Era when publishers were last searched for; guarded by interest.mu
 
 	awaitConsumer func(context.Context) // see topicsAPI.AwaitConsumer; may be nil
 
-	ctx    context.Context
-	cancel context.CancelFunc
-	done   chan struct{}
-	wakeUp chan struct{}
-	missed atomic.Uint64
-	values latestValues // used only by the work goroutine
+	ctx     context.Context
+	cancel  context.CancelFunc
+	done    chan struct{}
+	wakeUp  chan struct{}
+	missed  atomic.Uint64
+	started atomic.Uint64 // the number of messages that have been passed to the handler
+	values  latestValues  // used only by the work goroutine
 
 	mu         sync.Mutex
 	queue      []*run
@@ -113,6 +115,7 @@ type Subscription struct {
 	unreported int // messages dropped from the head of the queue and not yet reported
 	running    int // running group handlers
 	unhandled  unhandledCount
+	pacing     pacing
 	withdrawn  atomic.Bool // written with mu held
 	isEnding   atomic.Bool // the subscription is withdrawn, or the node is shutting down
 }
@@ -207,6 +210,7 @@ func (s *Subscription) wake() {
 
 func (s *Subscription) push(r *run) {
 	s.mu.Lock()
+	s.noteStartedLocked(r.arrived)
 	s.shrinkLocked(s.t.cfg.QueueBytes - r.cost())
 	s.queue = append(s.queue, r)
 	s.pushed++
@@ -220,6 +224,7 @@ func (s *Subscription) shrinkLocked(bytes int) {
 	for len(s.queue) > 0 && s.bytes > bytes {
 		old := s.popLocked()
 		s.unreported += old.lost()
+		s.pacing.isLagging = true
 		old.finish(errLaggedHere)
 	}
 }
@@ -252,6 +257,7 @@ func (s *Subscription) work() {
 		s.unreported = 0
 		s.unhandled.advance(dropped, r)
 		s.mu.Unlock()
+		s.t.sub.dequeued.Notify()
 
 		dropped = 0
 		switch {
@@ -386,6 +392,7 @@ func (s *Subscription) handleUntilError(ctx context.Context, r *run, rest *curso
 		}
 		m.Body, rest.bodies = codec.CutTopicBody(rest.bodies)
 		rest.count--
+		s.started.Add(1)
 		if r.buffer != nil && !s.borrows {
 			// Copy the body, because the handler may retain it and the buffer will be reused.
 			m.Body = bytes.Clone(m.Body)

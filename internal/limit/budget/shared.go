@@ -32,3 +32,10 @@ func (s *Shared) Release(bytes int) {
 	defer s.mu.Unlock()
 	s.account.Release(bytes)
 }
+
+// Held returns the bytes in the account.
+func (s *Shared) Held() int {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.account.Held()
+}
