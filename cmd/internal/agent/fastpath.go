@@ -56,6 +56,19 @@ func (a *Agent) PushQuiet(ctx context.Context, node, topic string, h codec.Heade
 	return true, nil
 }
 
+// TryPublish declines whenever nothing was published, and the caller then falls back to Deliver.
+func (a *Agent) TryPublish(ctx context.Context, topic string, h codec.Headers, body []byte) (p api.Published, done bool, err error) {
+	if !a.hasJoined() {
+		return p, false, nil
+	}
+	r, err := friend.Of(a.parts.Topics).TryPublish(withHeaders(ctx, h), topic, body)
+	if err != nil && !errors.Is(err, pubsub.ErrIncomplete) {
+		return p, false, nil
+	}
+	p, err = a.receiptOf(ctx, api.SendOptions{Topic: topic}, r, err)
+	return p, true, err
+}
+
 // PublishQuiet returns false if the message was not published at all, and the caller then falls back to Deliver.
 func (a *Agent) PublishQuiet(ctx context.Context, topic string, h codec.Headers, body []byte) (done bool, err error) {
 	if !a.hasJoined() {

@@ -38,7 +38,10 @@ func (n *Node) receiptOf(ctx context.Context, to api.SendOptions, r pubsub.Recei
 	}
 	p := api.Published{
 		Topic: topic, Nodes: r.Nodes, Groups: r.Groups, Complete: r.Complete() && err == nil, Handled: r.Handled,
-		Failed: make(map[string]api.Failure), Lacking: r.Lacking, Down: r.Down, Denied: r.Denied,
+		Lacking: r.Lacking, Down: r.Down, Denied: r.Denied,
+	}
+	if len(r.Failed) > 0 {
+		p.Failed = make(map[string]api.Failure)
 	}
 	for name, err := range r.Failed {
 		f := explain(ctx, senderOf(n.Cluster), "publish", api.SendOptions{Node: name, Topic: topic}, err)

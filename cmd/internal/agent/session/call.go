@@ -47,6 +47,9 @@ func (s *session) deliver(f *frame.FromClient) error {
 		c.handled("", nil, &s.batch)
 		return nil
 	}
+	if c.tryPublish(&d) {
+		return nil
+	}
 	d.Body = bytes.Clone(d.Body)
 	parent := s.ctx
 	if d.Kind == api.KindOutbox { // store every message that was read, so that a disconnect leaves no gaps in the order
@@ -58,6 +61,8 @@ func (s *session) deliver(f *frame.FromClient) error {
 	switch {
 	case d.Kind == api.KindSend, d.Kind == api.KindRequest:
 		go c.run(ctx, cancel, d)
+	case d.Kind == api.KindPublish && !s.lanes.publishes.isIdle(): // it follows the client's quiet publishes
+		c.runInLane(ctx, cancel, d)
 	case d.Kind == api.KindBroadcast, s.isUnordered:
 		c.runInPool(ctx, cancel, d)
 	default:
@@ -79,7 +84,7 @@ func (c *clientCall) runInLane(ctx context.Context, cancel context.CancelFunc, d
 	c.lanes.addJob(laneOf(d.Kind, d.Node), 0, func(*lane) {
 		switch {
 		case !claim():
-		case waiting.Acked: // an Acked publish waits for handlers, which must not block the lane
+		case waiting.Acked, c.isUnordered: // its wait for handlers or for room must not block the lane
 			go c.run(ctx, cancel, *waiting)
 		case waiting.Kind == api.KindOutbox:
 			c.store(ctx, cancel, *waiting)

@@ -75,6 +75,10 @@ type FastPath interface {
 	// TryPush queues a push without blocking, and does not retain body. If it returns false, it has done nothing.
 	TryPush(node, topic string, body []byte) bool
 
+	// TryPublish is like Agent.Deliver for a publish without options, but neither blocks nor retains body. If done is
+	// false, it has done nothing.
+	TryPublish(ctx context.Context, topic string, h codec.Headers, body []byte) (p api.Published, done bool, err error)
+
 	// PublishQuiet and PushQuiet are like Agent.Deliver, for a message without options whose result is not needed. They
 	// do not retain body. If done is false, they have done nothing.
 	PublishQuiet(ctx context.Context, topic string, h codec.Headers, body []byte) (done bool, err error)

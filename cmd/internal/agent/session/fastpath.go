@@ -64,6 +64,26 @@ func (s *session) tryPush(d *api.Delivery) bool {
 	return isPlain && s.isUnordered && s.FastPath != nil && s.FastPath.TryPush(d.Node, d.Topic, d.Body)
 }
 
+// tryPublish completes c on the reading goroutine, if d is a plain publish that need not wait for anything.
+func (c *clientCall) tryPublish(d *api.Delivery) bool {
+	s, ref := c.session, c.ref
+	if d.Kind != api.KindPublish || d.HasOptions() || s.FastPath == nil || !s.lanes.publishes.isIdle() {
+		return false
+	}
+	published, done, err := s.FastPath.TryPublish(s.ctx, d.Topic, d.Headers, d.Body)
+	switch {
+	case !done:
+	case err != nil:
+		c.fail("", err)
+	default:
+		defer s.work.done()
+		s.calls.remove(c)
+		s.queue(frame.FromAgent{Type: frame.TypeResult, Ref: ref, Outcome: api.OutcomeQueued, Published: &published})
+		s.batch.Add(s.out)
+	}
+	return done
+}
+
 func (c *clientCall) start(f *frame.FromClient, timeout time.Duration) bool {
 	if c.attempt == nil || c.attempt.state == attemptHandedOver {
 		c.attempt = &attempt{call: c}

@@ -204,6 +204,12 @@ func (l *lane) setDueLocked() {
 	l.s.batch.Add(l)
 }
 
+func (l *lane) isIdle() bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.state == laneIdle
+}
+
 func (l *lane) addLocked(it item) {
 	l.waiting.items = append(l.waiting.items, it)
 	l.bytes += it.size + frame.Overhead
