@@ -50,9 +50,9 @@ type Config struct {
 // Its calls and listeners share one connection to the agent's Unix socket, which it opens when it is first needed and
 // again after the agent restarts. Call [Client.Shutdown] or [Client.Close] to release it.
 //
-// At most 1,024 calls and 16 MiB of bodies are in flight, and further calls wait. One slow node, group or topic can use only
-// a part of that capacity, so it does not block the calls to others. Several stalled nodes together can block large calls to
-// a healthy one, and a slow member of a group can use the group's whole share. Concurrent calls can arrive in any order.
+// At most 1,024 calls and 16 MiB of bodies are in flight, and further calls wait. A node or group can use only a part of the
+// free capacity, and a topic only a part of that, so a slow one does not block the calls to others. Concurrent calls can
+// arrive in any order.
 type Client struct {
 	agent   *agentconn.Client
 	link    *agentconn.Link
@@ -65,7 +65,8 @@ type Client struct {
 	accepting, open      context.Context
 	stopAccepting, close context.CancelFunc
 
-	calls activeCalls
+	calls       activeCalls
+	unconfirmed unconfirmed
 
 	mu        sync.Mutex
 	listeners map[*Listener]struct{}
@@ -101,7 +102,7 @@ func New(cfg Config) (*Client, error) {
 		listeners: make(map[*Listener]struct{}),
 	}
 	c.agent.Grace, c.agent.Reserve = grace, reserve
-	c.link = c.agent.NewLink()
+	c.link = c.agent.Link
 	c.accepting, c.stopAccepting = context.WithCancel(context.Background())
 	c.open, c.close = context.WithCancel(context.Background())
 	return c, nil
@@ -109,8 +110,8 @@ func New(cfg Config) (*Client, error) {
 
 // Shutdown closes the client gracefully. It first shuts down all listeners and subscriptions as [Listener.Shutdown]
 // does, and their handlers can still make calls during that time. It then waits for the calls that were sent to the
-// agent or are queued for it. Streams, waits for jobs and calls that are waiting for the agent to start fail with
-// [ErrClosed], as do later calls.
+// agent or are queued for it, and does a [Client.Flush]. Streams, waits for jobs and calls that are waiting for the agent
+// to start fail with [ErrClosed], as do later calls.
 //
 // If ctx is done first, Shutdown cancels the handlers and calls, and returns an error that counts them.
 // Call [Client.Close] afterwards to wait for those handlers to return.
@@ -122,19 +123,22 @@ func (c *Client) Shutdown(ctx context.Context) error {
 		unfinished.Message = "the client was shut down with " + display.Count(left, "call") + " in flight"
 		err = errors.Join(err, unfinished)
 	}
-	c.disconnect()
-	return err
+	if ctx.Err() == nil {
+		err = errors.Join(err, c.Flush(ctx))
+	}
+	return errors.Join(err, c.disconnect())
 }
 
 // Close closes the client immediately. It closes all listeners and subscriptions as [Listener.Close] does, and makes
 // all calls and streams fail with [ErrClosed]. It waits for running handlers, so a handler must not call it.
+// Its error also counts the messages of [Client.PublishAsync] that the agent has not confirmed.
 //
 // It is safe to call Close more than once, and after [Client.Shutdown].
 func (c *Client) Close() error {
 	listeners := c.stopListening()
 	err := stopAll(listeners, func(l *Listener) error { return l.abort(context.Background(), declineTime) })
 	c.stopCalling()
-	c.disconnect() // a handler may be blocked in a call that does not use the handler's context
+	err = errors.Join(err, c.disconnect()) // a handler may be blocked in a call that does not use the handler's context
 	for _, l := range listeners {
 		<-l.done
 	}
@@ -163,9 +167,10 @@ func (c *Client) stopCalling() {
 	c.calls.close()
 }
 
-func (c *Client) disconnect() {
+// disconnect returns the error of a last Flush, which cannot block once the session has closed.
+func (c *Client) disconnect() error {
 	c.close()
-	c.link.Close()
-	c.calls.wait(context.Background())
 	c.agent.Close()
+	c.calls.wait(context.Background())
+	return c.Flush(context.Background())
 }

@@ -131,7 +131,7 @@ func (l *Listener) run() {
 
 func (l *Listener) handlerTimeout() time.Duration { return cmp.Or(l.opts.Timeout, timeout.Default) }
 
-// nextMessageID returns an ID for a published message. Only the run goroutine calls it.
+// nextMessageID returns an ID for a published message. Its calls are not concurrent.
 func (l *Listener) nextMessageID() string {
 	l.lastID++
 	return l.idPrefix + strconv.FormatUint(l.lastID, 10)

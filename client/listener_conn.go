@@ -40,6 +40,7 @@ func (l *Listener) connect(started func()) error {
 	c.ctx, c.hangUp = context.WithCancel(context.Background())
 	defer c.close()
 	c.helpers.Go(c.relayStop)
+	stream.OnMessage(c.dispatch)
 	for {
 		f, err := stream.Next(c.ctx, 0)
 		switch {
@@ -136,8 +137,10 @@ func (c *connection) reached(stage context.Context) bool {
 	}
 }
 
+// answer must be called with c.mu held.
 func (c *connection) answer(seq uint64, a api.Answer) {
-	c.stream.Send(&frame.FromClient{Type: frame.TypeAnswer, Seq: seq, Answer: a, Body: a.Reply})
+	isLast := len(c.running)+len(c.queue) == 0
+	c.stream.SendAlone(&frame.FromClient{Type: frame.TypeAnswer, Seq: seq, Answer: a, Body: a.Reply}, isLast)
 }
 
 func (c *connection) dispatch(f *frame.FromAgent) {

@@ -165,6 +165,7 @@ func (l *Listener) startWorkerLocked() {
 }
 
 func (l *Listener) work() {
+	await.GrowStack()
 	defer func() { // also runs if a handler calls runtime.Goexit
 		l.mu.Lock()
 		defer l.mu.Unlock()

@@ -197,7 +197,7 @@ func checkKey(key string) error {
 }
 
 func (m *Map[V]) remote(timeout time.Duration) agentconn.Map {
-	return agentconn.Map{Agent: m.client.agent, Link: m.client.link, Name: m.name, Timeout: timeout, OnState: m.noteState}
+	return agentconn.Map{Agent: m.client.agent, Name: m.name, Timeout: timeout, OnState: m.noteState}
 }
 
 func (m *Map[V]) noteState(state api.MapState) {

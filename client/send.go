@@ -88,6 +88,8 @@ func (c *Client) broadcast(ctx context.Context, m *outgoing, opts []CallOption) 
 // Publish sends a message to all subscribers of the topic, on any node. It returns when the agent has queued the
 // message, unless you pass [Acked]. A topic without subscribers is an error only with [RequireSubscribers], or with
 // Acked if the message is not retained. With Acked, the error matches [ErrIncomplete] if a subscriber missed it.
+//
+// Each call takes a round trip to the agent. To publish many messages from one goroutine, use [Client.PublishAsync].
 func (c *Client) Publish(ctx context.Context, topic string, body []byte, opts ...CallOption) (Receipt, error) {
 	result, err := c.deliver(ctx, newOutgoing(api.KindPublish, "", topic, body), opts)
 	p := result.Published

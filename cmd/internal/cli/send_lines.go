@@ -11,7 +11,6 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/cli/command"
 	"github.com/parley-mesh/parley/cmd/internal/cli/lines"
 	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/internal/control/agentconn"
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
@@ -57,8 +56,8 @@ func (o *linesOptions) check() error {
 	case !o.enabled && max(o.parallelFrom, o.keepGoingFrom, o.fromLineFrom) == command.FromFlag:
 		return usage("--parallel, --keep-going and --from-line require --lines")
 	case !o.enabled:
-	case o.parallelFrom.Given() && (o.parallel < 1 || o.parallel > agentconn.MaxCalls):
-		return usage("--parallel is %d; it must be between 1 and %d", o.parallel, agentconn.MaxCalls)
+	case o.parallelFrom.Given() && (o.parallel < 1 || o.parallel > lines.MaxParallel):
+		return usage("--parallel is %d; it must be between 1 and %d", o.parallel, lines.MaxParallel)
 	case o.fromLine < 1:
 		return usage("--from-line is %d; the first line is 1", o.fromLine)
 	}
@@ -103,7 +102,7 @@ func (o *messageOptions) sendLines(ctx context.Context, c *command.Invocation, k
 			return err
 		}
 		defer a.Close()
-		cfg.Deliver, cfg.Open = awaitingSubscriber(a), a.OpenPipeline
+		cfg.Deliver, cfg.Open = awaitingSubscriber(a), a.AwaitSession
 		report.advise = func(accepted bool) string { return adviseAbout(ctx, a, report.message, accepted) }
 		return report.summary(lines.Send(ctx, in, cfg))
 	})

@@ -3,7 +3,6 @@ package agentconn
 import (
 	"context"
 	"iter"
-	"math"
 	"net"
 	"net/http"
 	"net/url"
@@ -16,9 +15,11 @@ import (
 
 const grace = time.Second
 
-// Client makes the calls of api.Agent as HTTP requests to an agent's control socket, except those of listeners, which
-// need a [Receiver]. It is safe for concurrent use.
+// Client makes the calls of api.Agent through an agent's control socket. Listeners need a [Receiver]. It is safe for
+// concurrent use.
 type Client struct {
+	Link *Link
+
 	// Grace is how long a call waits beyond its deadline for the agent to report the outcome. It must not change
 	// after the first call.
 	Grace time.Duration
@@ -40,6 +41,7 @@ type Client struct {
 // socket if the agent moves it because the user's logout removed $XDG_RUNTIME_DIR.
 func New(path string) *Client {
 	c := &Client{path: func() string { return path }, dial: socket.Dialer(path), Grace: grace}
+	c.Link = c.newLink()
 	c.http = &http.Client{Transport: &http.Transport{
 		DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
 			conn, err := c.dial(ctx)
@@ -48,23 +50,27 @@ func New(path string) *Client {
 			}
 			return &clientConn{Conn: conn, closed: make(chan struct{})}, nil
 		},
-		// Never send a heldBody before the agent asks for it. The call's context limits the wait.
-		ExpectContinueTimeout: math.MaxInt64,
-		DisableCompression:    true,
-		MaxIdleConnsPerHost:   64,
-		IdleConnTimeout:       30 * time.Second,
+		DisableCompression:  true,
+		MaxIdleConnsPerHost: 64,
+		IdleConnTimeout:     30 * time.Second,
 	}}
 	return c
 }
 
 func (c *Client) Path() string { return c.path() }
 
-func (c *Client) Close() { c.http.CloseIdleConnections() }
+// Close closes the Link and the idle HTTP connections.
+func (c *Client) Close() {
+	c.Link.Close()
+	c.http.CloseIdleConnections()
+}
+
+func (c *Client) isLibrary() bool { return c.language != "" }
 
 // WaitGone waits until the agent has released its socket, so that another agent can use it. It returns a *Fault if
 // ctx is done first.
 func (c *Client) WaitGone(ctx context.Context) error {
-	c.Close() // the agent's shutdown waits for idle connections to close
+	c.http.CloseIdleConnections() // the agent's shutdown waits for idle connections to close
 	tick := time.NewTicker(10 * time.Millisecond)
 	defer tick.Stop()
 	for {

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"math"
 	"sync"
-	"time"
 
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/control/api"
@@ -15,8 +14,6 @@ import (
 
 // maxWaits is the agent's limit on calls that wait for a job. Such calls do not count against a session's window.
 const maxWaits = 8192
-
-const closeTimeout = 50 * time.Millisecond
 
 // SharedSession carries the concurrent calls and streams of a client over one connection. It is safe for concurrent use.
 //
@@ -31,6 +28,8 @@ type SharedSession struct {
 	window, waits *window
 	answerLock    chan struct{} // serializes large answers; see Stream.AwaitCapacity
 
+	posted uint64 // the number of the latest quiet message; only Post uses it
+
 	ended chan struct{} // closed after the last frame has been dispatched
 
 	mu      sync.Mutex
@@ -38,6 +37,8 @@ type SharedSession struct {
 	calls   map[uint64]*call   // kept until the agent responds, even if the caller gives up; nil once the session is closed
 	streams map[uint64]*Stream // kept until their last frame; nil once the session is closed
 	cause   error              // why the session closed
+
+	quietFaults map[uint64]*api.Fault // by number; kept until Confirm takes them
 }
 
 var errGoodbye = errors.New("the agent has shut down")
@@ -46,17 +47,17 @@ func newSharedSession(c *Client, open context.Context, conn *session) *SharedSes
 	limits := conn.welcome.Limits
 	s := &SharedSession{
 		client: c, open: open, conn: conn, ended: make(chan struct{}), answerLock: make(chan struct{}, 1),
-		window: newWindow(load{limits.Calls, limits.Window}), waits: newWindow(load{maxWaits, math.MaxInt}),
-		calls: make(map[uint64]*call), streams: make(map[uint64]*Stream),
+		window: newWindow(load{limits.Calls, limits.Window}, c.isLibrary()), waits: newWindow(load{maxWaits, math.MaxInt}, false),
+		calls: make(map[uint64]*call), streams: make(map[uint64]*Stream), quietFaults: make(map[uint64]*api.Fault),
 	}
 	go func() { s.end(s.read()) }() // exits when the connection closes; s.close waits for it
 	return s
 }
 
-func (s *SharedSession) hasEnded() bool { return await.IsClosed(s.ended) }
+func (s *SharedSession) HasEnded() bool { return await.IsClosed(s.ended) }
 
 func (s *SharedSession) close() {
-	s.conn.close(closeTimeout)
+	s.conn.close(s.client.Grace)
 	<-s.ended
 }
 
@@ -76,6 +77,10 @@ func (s *SharedSession) read() error {
 			s.conn.sendEmptyLine()
 		case f.Type == frame.TypeGoodbye:
 			return errGoodbye
+		case f.Number != 0:
+			s.mu.Lock()
+			s.quietFaults[f.Number] = FaultIn(&f)
+			s.mu.Unlock()
 		case f.Type == frame.TypeFault:
 			return FaultIn(&f)
 		}
@@ -84,7 +89,7 @@ func (s *SharedSession) read() error {
 
 func (s *SharedSession) dispatch(ref uint64, f *frame.FromAgent) {
 	s.mu.Lock()
-	if c := s.calls[ref]; c != nil && (f.Type == frame.TypeResult || f.Type == frame.TypeFault) {
+	if c := s.calls[ref]; c != nil && (f.Type == frame.TypeResult || f.Type == frame.TypeFault || f.Type == frame.TypeWelcome) {
 		delete(s.calls, ref)
 		s.mu.Unlock()
 		c.abandoned.release()

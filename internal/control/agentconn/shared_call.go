@@ -19,6 +19,7 @@ const queueShare = 0.9
 type call struct {
 	done     chan bool // receives true with a response, or false when the session closes; buffered
 	response frame.FromAgent
+	end      uint64 // the offset at which the request ends in the session's output
 
 	// abandoned holds the ticket of a call whose caller has given up. The agent still counts the call, so the ticket is
 	// released only when the response arrives. SharedSession.mu guards it.
@@ -43,7 +44,7 @@ func (s *SharedSession) call(ctx context.Context, request *frame.FromClient, res
 			// Truncate to milliseconds so that consecutive calls have the same timeout, which the agent parses faster.
 			request.Timeout = max(time.Until(deadline)-reserve, time.Millisecond).Truncate(time.Millisecond)
 		}
-		if err := s.exchange(ctx, &ticket, request, response); err != nil || !response.WindowFull {
+		if err := s.await(ctx, s.send(request), &ticket, request, response); err != nil || !response.WindowFull {
 			return err
 		}
 
@@ -64,21 +65,28 @@ func (s *SharedSession) call(ctx context.Context, request *frame.FromClient, res
 	}
 }
 
-// exchange sends an admitted request and waits for its response. If it gives up waiting, it takes ownership of the
-// ticket.
-func (s *SharedSession) exchange(ctx context.Context, ticket *ticket, request *frame.FromClient, response *frame.FromAgent) error {
-	unsent, unanswered := outcomesOf(request)
+// send queues an admitted request. The caller must pass the call to await. It is nil if the session has closed.
+func (s *SharedSession) send(request *frame.FromClient) *call {
 	c := callPool.Get().(*call)
-	if !s.register(c, request) {
+	open := s.register(c, request)
+	if open == 0 {
+		return nil
+	}
+	c.end = s.conn.sendAlone(request, open == 1)
+	return c
+}
+
+// await waits for the response to request. If it gives up waiting, it takes ownership of the ticket.
+func (s *SharedSession) await(ctx context.Context, c *call, ticket *ticket, request *frame.FromClient, response *frame.FromAgent) error {
+	unsent, unanswered := outcomesOf(request)
+	if c == nil {
 		return s.endFault(unsent)
 	}
-	end := s.conn.send(request)
-
 	var isAnswered bool
 	select {
 	case isAnswered = <-c.done:
 	case <-ctx.Done():
-		if ctx.Err() == context.Canceled || cancelsAtDeadline(request) {
+		if ctx.Err() == context.Canceled || s.cancelsAtDeadline(request) {
 			s.conn.send(&frame.FromClient{Type: frame.TypeCancel, Ref: request.Ref})
 		}
 		select {
@@ -88,6 +96,7 @@ func (s *SharedSession) exchange(ctx context.Context, ticket *ticket, request *f
 			return s.client.unreachable(ctx, ctx.Err(), unanswered)
 		}
 	}
+	end := c.end
 	*response = c.response
 	*c = call{done: c.done}
 	callPool.Put(c)
@@ -105,8 +114,9 @@ func (s *SharedSession) exchange(ctx context.Context, ticket *ticket, request *f
 //
 // Broadcasts, publishes and messages that wait for a receiver are left to the agent's timeout. If they were canceled, the
 // agent would report errors such as an empty group, which the client cannot recognize as timeouts.
-func cancelsAtDeadline(request *frame.FromClient) bool {
-	return request.IsMessage() && !request.Wait && request.Type != api.KindBroadcast && request.Type != api.KindPublish
+// So is every message of a command, whose Grace leaves time for the agent's more detailed report.
+func (s *SharedSession) cancelsAtDeadline(request *frame.FromClient) bool {
+	return s.client.isLibrary() && request.IsMessage() && !request.Wait && request.Type != api.KindBroadcast && request.Type != api.KindPublish
 }
 
 func (s *SharedSession) abandon(ref frame.Ref, t *ticket) {
@@ -118,23 +128,32 @@ func (s *SharedSession) abandon(ref frame.Ref, t *ticket) {
 	}
 }
 
-func (s *SharedSession) register(c *call, request *frame.FromClient) bool {
+// register returns the number of open calls, or 0 if the session has closed.
+func (s *SharedSession) register(c *call, request *frame.FromClient) (open int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.calls == nil {
-		return false
+		return 0
 	}
 	s.lastRef++
 	request.Ref, s.calls[s.lastRef] = frame.NumberRef(s.lastRef), c
-	return true
+	return len(s.calls)
+}
+
+// CheckSize returns a fault with the given outcome if the agent would not accept body.
+func (s *SharedSession) CheckSize(body []byte, outcome string) error {
+	if len(body) <= api.MaxMessage {
+		return nil
+	}
+	f := api.TooLarge("the body", fmt.Sprintf("%d bytes", len(body)))
+	f.Outcome = outcome
+	return s.client.reword(f)
 }
 
 func (s *SharedSession) admit(ctx context.Context, request *frame.FromClient) (ticket, error) {
 	unsent, _ := outcomesOf(request)
-	if len(request.Body) > api.MaxMessage {
-		f := api.TooLarge("the body", fmt.Sprintf("%d bytes", len(request.Body)))
-		f.Outcome = unsent
-		return ticket{}, s.client.reword(f)
+	if err := s.CheckSize(request.Body, unsent); err != nil {
+		return ticket{}, err
 	}
 	w, to, size := s.window, routeOf(request), len(request.Body)+frame.Overhead
 	if request.Job.Wait {
@@ -150,7 +169,7 @@ func (s *SharedSession) admit(ctx context.Context, request *frame.FromClient) (t
 	switch {
 	case ok:
 		return t, nil
-	case s.hasEnded():
+	case s.HasEnded():
 		return t, s.endFault(unsent)
 	case ctx.Err() == context.Canceled:
 		return t, s.client.unreachable(ctx, ctx.Err(), unsent)
@@ -165,7 +184,7 @@ func (s *SharedSession) timedOut(request *frame.FromClient, outcome, why string)
 }
 
 func routeOf(request *frame.FromClient) route {
-	to := route{destinationKey{request.Type, request.Node + request.Map.Name}, laneKey{request.Type, request.Topic}}
+	to := route{destinationKey{request.Type, request.Node + request.Map.Name}, request.Type, request.Topic}
 	if request.IsMessage() && request.Node != "" && request.Type != api.KindOutbox {
 		// Sends, requests and pushes count as one destination, because a slow receiver delays all of them.
 		to.destination.kind = ""
@@ -189,6 +208,8 @@ func outcomesOf(request *frame.FromClient) (unsent, unanswered string) {
 	switch {
 	case request.IsMessage():
 		return api.NotDelivered, api.Unknown
+	case request.Type == frame.TypeFlush: // the outcome is that of the quiet messages before it
+		return api.Unknown, api.Unknown
 	case request.Type == frame.TypeAudience:
 		return api.NotDelivered, api.NotDelivered
 	case request.Type == frame.TypeMapSet, request.Type == frame.TypeMapDelete, request.Job.Action == api.JobRetry:

@@ -2,9 +2,9 @@ package agentconn
 
 import (
 	"context"
-	"os"
 	"time"
 
+	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/control/frame"
 )
@@ -19,6 +19,8 @@ type Stream struct {
 	// Guarded by SharedSession.mu.
 	arrived    []frame.FromAgent
 	isAttached bool
+	isCaughtUp bool // the consumer has handled all frames
+	onMessage  func(*frame.FromAgent)
 	isDone     bool // the last frame has arrived, or the stream is closed
 
 	// Only Next uses these.
@@ -43,9 +45,20 @@ func (s *SharedSession) openStream(request *frame.FromClient) (*Stream, bool) {
 }
 
 // Send queues a frame with the stream's ref. It returns no error, because Next reports a closed session.
-func (s *Stream) Send(f *frame.FromClient) {
+func (s *Stream) Send(f *frame.FromClient) { s.SendAlone(f, false) }
+
+// SendAlone is like Send, and quicker if isAlone says that no other frame is likely to follow soon.
+func (s *Stream) SendAlone(f *frame.FromClient, isAlone bool) {
 	f.Ref = s.ref
-	s.session.conn.send(f)
+	s.session.conn.sendAlone(f, isAlone)
+}
+
+// OnMessage makes message frames bypass Next whenever Next is waiting, which keeps their order and saves waking its
+// goroutine. The session's reader then calls handle, which must neither block nor keep the frame. It may call Send.
+func (s *Stream) OnMessage(handle func(*frame.FromAgent)) {
+	s.session.mu.Lock()
+	defer s.session.mu.Unlock()
+	s.onMessage = handle
 }
 
 // AwaitCapacity waits until a large answer can be sent without building up a backlog, or until ctx is done. Answers
@@ -64,9 +77,13 @@ func (s *Stream) AwaitCapacity(ctx context.Context) (done func()) {
 func (s *Stream) receiveLocked(f *frame.FromAgent) (isLast bool) {
 	s.isAttached = s.isAttached || f.Type == frame.TypeAttached
 	isLast = f.Type == frame.TypeEnd || f.Type == frame.TypeFault && !s.isAttached
-	if !s.isDone {
-		s.arrived, s.isDone = append(s.arrived, *f), isLast
-		notify(s.wake)
+	switch {
+	case s.isDone:
+	case s.isCaughtUp && s.onMessage != nil && f.Type == frame.TypeMessage:
+		s.onMessage(f)
+	default:
+		s.arrived, s.isDone, s.isCaughtUp = append(s.arrived, *f), isLast, false
+		await.Signal(s.wake)
 	}
 	return isLast
 }
@@ -85,7 +102,8 @@ func (s *Stream) IsReady() bool {
 	s.session.mu.Lock()
 	defer s.session.mu.Unlock()
 	s.batch, s.next, s.arrived = s.arrived, 0, spare
-	return len(s.batch) > 0
+	s.isCaughtUp = len(s.batch) == 0
+	return !s.isCaughtUp
 }
 
 // Next returns the next frame. The frame is valid until the next call of Next or IsReady, but the caller may keep its
@@ -95,7 +113,7 @@ func (s *Stream) IsReady() bool {
 func (s *Stream) Next(ctx context.Context, timeout time.Duration) (*frame.FromAgent, error) {
 	var expired <-chan time.Time
 	for {
-		hasEnded := s.session.hasEnded() // check this first, because frames can arrive until the session closes
+		hasEnded := s.session.HasEnded() // check this first, because frames can arrive until the session closes
 		if s.IsReady() {
 			s.next++
 			return &s.batch[s.next-1], nil
@@ -112,7 +130,7 @@ func (s *Stream) Next(ctx context.Context, timeout time.Duration) (*frame.FromAg
 		case <-ctx.Done():
 			return nil, s.session.client.unreachable(ctx, ctx.Err(), "")
 		case <-expired:
-			return nil, s.session.client.frozen(os.ErrDeadlineExceeded, "")
+			return nil, s.session.client.Frozen("")
 		}
 	}
 }

@@ -5,30 +5,26 @@ import (
 	"context"
 	"sync"
 
-	"github.com/parley-mesh/parley/internal/control/api"
-	"github.com/parley-mesh/parley/internal/control/frame"
+	"github.com/parley-mesh/parley/internal/await"
 )
 
 // window limits the calls that a session has in flight, by count and by bytes. Further calls wait in a FIFO lane for
 // their destination and topic.
 //
-// To keep a slow receiver from filling the window, a call is admitted only while its share is small compared with the
-// free capacity. The share is the average of the capacity used by the call's lane and by its whole destination. One
-// lane can thus use three quarters of the calls and half of the bytes.
-//
-// A call whose lane has nothing else in flight is a "first call". Its share counts only the destination's other first
-// calls, so that slow topics do not block other topics. Otherwise a handler that calls another topic on its own node
-// could wait behind the calls that are waiting for that handler.
-//
-// Admission depends only on the calls in flight, so other lanes need to be woken only on a release.
+// It applies one rule twice: nobody may hold more bytes than remain free, or more than usedPerFree times the calls. For a
+// destination, "free" refers to the window. For a lane, it refers to what its destination may still take. A slow node
+// therefore leaves room for other nodes, and a slow topic for the other topics of its node.
 type window struct {
-	maxCalls int
+	isShared bool // the rule applies; otherwise one lane may fill the window
 
 	mu           sync.Mutex
 	free         load
 	destinations map[destinationKey]*destination
+	lanes        map[route]*lane
 	blocked      map[*destination]struct{} // destinations with waiting calls
 }
+
+const usedPerFree = 3
 
 type load struct{ calls, bytes int }
 
@@ -37,64 +33,32 @@ func (l *load) add(calls, bytes int) {
 	l.bytes += bytes
 }
 
-const (
-	largestCall = api.MaxMessage + frame.Overhead
-
-	// headroom keeps medium calls from starving a large one. Where possible, a call is admitted only if headroom times
-	// its size is free, or enough for the largest call.
-	headroom = 64
-
-	// usedPerFree limits a share to this multiple of the free call slots, which is three quarters of all slots at most.
-	// For first calls, the same ratio also applies to bytes.
-	usedPerFree = 3
-
-	// These constants bound the work that a release does. A lane has at most one first call, so maxLanes also limits
-	// the first calls.
-	maxLanes  = 64 // per destination; all further topics share one more lane
-	maxProbes = 64 // a release stops searching after it has found this many lanes that remain blocked
-)
-
 type route struct {
 	destination destinationKey
-	lane        laneKey
+	kind, topic string
 }
 
 // destinationKey identifies a node, group or map. kind is the frame type, or empty for direct messages; see routeOf.
 type destinationKey struct{ kind, name string }
 
-// laneKey identifies a type of frame and its topic. The zero value is the shared lane.
-type laneKey struct{ kind, topic string }
-
 // A destination exists while it has lanes.
 type destination struct {
-	key     destinationKey
 	held    load
-	first   load // the part of held that belongs to first calls
-	lanes   map[laneKey]*lane
+	lanes   int
 	blocked map[*lane]struct{}
 }
 
 // A lane exists while it has calls that are in flight or waiting.
 type lane struct {
+	route       route
 	destination *destination
-	key         laneKey
 	held        load
 	waiters     list.List // of *waiter
 }
 
 type waiter struct {
 	size     int
-	ticket   ticket // set before admitted is closed
 	admitted chan struct{}
-}
-
-func newWindow(capacity load) *window {
-	return &window{
-		maxCalls:     capacity.calls,
-		free:         capacity,
-		destinations: make(map[destinationKey]*destination),
-		blocked:      make(map[*destination]struct{}),
-	}
 }
 
 // ticket is the capacity that one call holds until it is released.
@@ -102,15 +66,43 @@ type ticket struct {
 	window *window
 	lane   *lane
 	size   int
-	first  bool
+}
+
+func newWindow(capacity load, isShared bool) *window {
+	return &window{
+		isShared: isShared, free: capacity,
+		destinations: make(map[destinationKey]*destination), lanes: make(map[route]*lane), blocked: make(map[*destination]struct{}),
+	}
+}
+
+// roomLocked returns what d can still take.
+func (w *window) roomLocked(d *destination) load {
+	if !w.isShared {
+		return w.free
+	}
+	calls := (usedPerFree*w.free.calls - d.held.calls + usedPerFree) / (usedPerFree + 1) // rounded up
+	return load{calls, (w.free.bytes - d.held.bytes) / 2}
+}
+
+func (w *window) fitsLocked(l *lane, size int) bool {
+	var held load
+	if w.isShared {
+		held = l.held
+	}
+	room := w.roomLocked(l.destination)
+	return held.calls < usedPerFree*room.calls && held.bytes+size <= room.bytes
 }
 
 func (w *window) tryAcquire(to route, size int) (ticket, bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	l := w.laneLocked(to)
-	defer w.pruneLocked(l)
-	return w.admitLocked(l, size)
+	if l.waiters.Len() > 0 || !w.fitsLocked(l, size) {
+		w.pruneLocked(l)
+		return ticket{}, false
+	}
+	w.chargeLocked(l, 1, size)
+	return ticket{w, l, size}, true
 }
 
 // acquire blocks until the window has capacity for size bytes. It returns false if ctx is done first, or if the channel
@@ -118,16 +110,13 @@ func (w *window) tryAcquire(to route, size int) (ticket, bool) {
 func (w *window) acquire(ctx context.Context, ended <-chan struct{}, to route, size int) (ticket, bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	l := w.laneLocked(to)
-	if t, ok := w.admitLocked(l, size); ok {
-		return t, true
-	}
-	me, d := &waiter{size: size, admitted: make(chan struct{})}, l.destination
-	element := l.waiters.PushBack(me)
+	l, me := w.laneLocked(to), &waiter{size: size, admitted: make(chan struct{})}
+	element, d := l.waiters.PushBack(me), l.destination
 	if d.blocked == nil {
 		d.blocked = make(map[*lane]struct{})
 	}
 	d.blocked[l], w.blocked[d] = struct{}{}, struct{}{}
+	w.wakeLocked(l)
 
 	w.mu.Unlock()
 	select {
@@ -137,13 +126,11 @@ func (w *window) acquire(ctx context.Context, ended <-chan struct{}, to route, s
 	}
 	w.mu.Lock()
 
-	select {
-	case <-me.admitted:
-		return me.ticket, true
-	default:
+	if await.IsClosed(me.admitted) {
+		return ticket{w, l, size}, true
 	}
 	l.waiters.Remove(element)
-	w.wakeLaneLocked(l) // the next waiting call may be small enough to fit
+	w.wakeLocked(l) // the next waiting call may be small enough to fit
 	w.pruneLocked(l)
 	return ticket{}, false
 }
@@ -156,106 +143,56 @@ func (t *ticket) release() {
 	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	t.chargeLocked(-1)
+	w.chargeLocked(t.lane, -1, -t.size)
 	w.pruneLocked(t.lane)
-	own, probes := t.lane.destination, 0
 	for d := range w.blocked { // random map order keeps this fair among destinations and lanes
-		if w.free.calls == 0 || probes >= maxProbes {
+		if w.free.calls == 0 {
 			break
 		}
-		w.wakeDestinationLocked(d)
-		probes += len(d.blocked)
-	}
-	// The loop may have stopped before the ticket's own destination. Wake that destination now, because this may be the
-	// last release.
-	if probes >= maxProbes {
-		w.wakeDestinationLocked(own)
-	}
-}
-
-func (w *window) wakeDestinationLocked(d *destination) {
-	for l := range d.blocked {
-		w.wakeLaneLocked(l)
+		for l := range d.blocked {
+			if w.roomLocked(d).calls <= 0 {
+				break
+			}
+			w.wakeLocked(l)
+		}
 	}
 }
 
-func (w *window) fitsLocked(l *lane, size int) bool {
-	if l.held.calls == 0 {
-		share := l.destination.first
-		needed := min(
-			share.bytes/usedPerFree+largestCall, // enough for the largest call
-			headroom*size,                       // lets small calls continue when large ones have used up the share
-			share.bytes+size,                    // requiring more would make the call wait for other destinations
-		)
-		return share.calls < usedPerFree*w.free.calls && needed <= w.free.bytes
-	}
-	all := l.destination.held
-	share := load{(all.calls + l.held.calls) / 2, (all.bytes + l.held.bytes) / 2}
-	if share.calls >= usedPerFree*w.free.calls {
-		return false
-	}
-	if size <= w.free.bytes/w.maxCalls {
-		return true // calls this small hit the call limit before the byte limit
-	}
-	return share.bytes+min(headroom*size, largestCall) <= w.free.bytes
-}
-
-func (w *window) admitLocked(l *lane, size int) (ticket, bool) {
-	if l.waiters.Len() > 0 || !w.fitsLocked(l, size) {
-		return ticket{}, false
-	}
-	return w.issueLocked(l, size), true
-}
-
-func (w *window) wakeLaneLocked(l *lane) {
-	d := l.destination
+// wakeLocked admits the waiting calls of l, for as long as they fit.
+func (w *window) wakeLocked(l *lane) {
 	for l.waiters.Len() > 0 {
 		next := l.waiters.Front().Value.(*waiter)
 		if !w.fitsLocked(l, next.size) {
 			return
 		}
 		l.waiters.Remove(l.waiters.Front())
-		next.ticket = w.issueLocked(l, next.size)
+		w.chargeLocked(l, 1, next.size)
 		close(next.admitted)
 	}
-	delete(d.blocked, l)
-	if len(d.blocked) == 0 {
-		delete(w.blocked, d)
+	delete(l.destination.blocked, l)
+	if len(l.destination.blocked) == 0 {
+		delete(w.blocked, l.destination)
 	}
 }
 
-func (w *window) issueLocked(l *lane, size int) ticket {
-	t := ticket{window: w, lane: l, size: size, first: l.held.calls == 0}
-	t.chargeLocked(1)
-	return t
-}
-
-// chargeLocked takes the ticket's capacity from the window if calls is 1, and returns it if calls is -1.
-func (t *ticket) chargeLocked(calls int) {
-	bytes, d := calls*t.size, t.lane.destination
-	t.window.free.add(-calls, -bytes)
-	t.lane.held.add(calls, bytes)
-	d.held.add(calls, bytes)
-	if t.first {
-		d.first.add(calls, bytes)
-	}
+func (w *window) chargeLocked(l *lane, calls, bytes int) {
+	w.free.add(-calls, -bytes)
+	l.held.add(calls, bytes)
+	l.destination.held.add(calls, bytes)
 }
 
 func (w *window) laneLocked(to route) *lane {
+	if l := w.lanes[to]; l != nil {
+		return l
+	}
 	d := w.destinations[to.destination]
 	if d == nil {
-		d = &destination{key: to.destination, lanes: make(map[laneKey]*lane)}
-		w.destinations[d.key] = d
+		d = new(destination)
+		w.destinations[to.destination] = d
 	}
-	key := to.lane
-	if len(d.lanes) >= maxLanes && d.lanes[key] == nil {
-		key = laneKey{}
-	}
-	l := d.lanes[key]
-	if l == nil {
-		l = &lane{destination: d, key: key}
-		d.lanes[key] = l
-	}
+	d.lanes++
+	l := &lane{route: to, destination: d}
+	w.lanes[to] = l
 	return l
 }
 
@@ -263,9 +200,9 @@ func (w *window) pruneLocked(l *lane) {
 	if l.held.calls > 0 || l.waiters.Len() > 0 {
 		return
 	}
-	d := l.destination
-	delete(d.lanes, l.key)
-	if len(d.lanes) == 0 {
-		delete(w.destinations, d.key)
+	delete(w.lanes, l.route)
+	l.destination.lanes--
+	if l.destination.lanes == 0 {
+		delete(w.destinations, l.route.destination)
 	}
 }

@@ -1,12 +1,9 @@
 package api
 
 import (
-	"encoding/base64"
 	"encoding/json"
+	"io"
 )
-
-// MaxFaultWithOutput is the maximum size of a FaultWithOutput in JSON, where escaping can turn one byte into six.
-const MaxFaultWithOutput = MaxJSON + 6*MaxMessage
 
 // FaultWithOutput is the JSON form of a [Fault] that includes its Output.
 type FaultWithOutput struct {
@@ -46,14 +43,10 @@ func (f *Fault) outputText() (text, encoded *string) {
 	return BodyText(f.Output)
 }
 
-func (j FaultWithOutput) Decode() (f *Fault, err error) {
-	switch {
-	case j.Body != nil:
-		j.Output = []byte(*j.Body)
-	case j.Base64 != nil:
-		j.Output, err = base64.StdEncoding.DecodeString(*j.Base64)
-	}
-	f = (*Fault)(&j.faultFields)
+// DecodeFault reads the JSON body of a failed HTTP call.
+func DecodeFault(body io.Reader) (*Fault, error) {
+	f := new(Fault)
+	err := json.NewDecoder(io.LimitReader(body, MaxJSON)).Decode(f)
 	f.parseText()
 	return f, err
 }

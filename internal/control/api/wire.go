@@ -89,11 +89,9 @@ const (
 )
 
 const (
-	HeaderNode    = "Parley-Node"     // the peer of a stream, or the chosen member of a group
-	HeaderRemote  = "Parley-Remote"   // the address at the other end of a dialed connection
-	HeaderOutput  = "Parley-Output"   // in a request: an agent of 7218594 sends a FaultWithOutput only if this is set
-	HeaderShortID = "Parley-Short-Id" // in a request: the caller accepts a job ID such as depot/1, which is not unique
-	HeaderFault   = "Parley-Fault"    // in the trailer: a Fault, as JSON in quotes
+	HeaderNode   = "Parley-Node"   // the peer of a stream, or the chosen member of a group
+	HeaderRemote = "Parley-Remote" // the address at the other end of a dialed connection
+	HeaderFault  = "Parley-Fault"  // in the trailer: a Fault, as JSON in quotes
 )
 
 const TypeRaw = "application/octet-stream"

@@ -17,6 +17,7 @@ type Conn struct {
 	net.Conn
 
 	noWait      bool // set during a call to a Poller
+	isTrying    bool // set during a call to TryWrite
 	raw         syscall.RawConn
 	read, write ioArgs
 
@@ -55,6 +56,18 @@ func Wrap(conn net.Conn) *Conn {
 	c := &Conn{Conn: conn, raw: raw}
 	c.read.try, c.write.try = c.tryRead, c.tryWrite
 	return c
+}
+
+// Local prepares a connection between two processes of one machine for high throughput. It returns the quickest reader
+// for conn, and the result of Wrap.
+func Local(conn net.Conn) (io.Reader, *Conn) {
+	if unix, ok := conn.(*net.UnixConn); ok {
+		_ = unix.SetWriteBuffer(1 << 20) // only an optimization
+	}
+	if c := Wrap(conn); c != nil {
+		return c, c
+	}
+	return conn, nil
 }
 
 func (c *Conn) Read(b []byte) (int, error) {
@@ -100,6 +113,18 @@ func (c *Conn) Write(b []byte) (int, error) {
 	return c.write.result("write", c.raw.Write(c.write.try))
 }
 
+// TryWrite writes as much of b as it can without blocking, and nothing if c is nil. It ignores errors, which a blocking
+// write reports again.
+func (c *Conn) TryWrite(b []byte) int {
+	if c == nil {
+		return 0
+	}
+	c.isTrying = true
+	n, _ := c.Write(b)
+	c.isTrying = false
+	return n
+}
+
 func (c *Conn) tryWrite(fd uintptr) (done bool) {
 	c.writing.Lock()
 	defer c.writing.Unlock()
@@ -110,7 +135,7 @@ func (c *Conn) tryWrite(fd uintptr) (done bool) {
 		w.n += n
 	}
 	if WouldBlock(w.err) {
-		return false
+		return c.isTrying
 	}
 	if w.err != nil && w.err != syscall.EPIPE { // EPIPE follows a clean close, or an error that was already reported
 		c.broken = w.err

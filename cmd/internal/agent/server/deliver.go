@@ -40,7 +40,7 @@ func (c *apiCall) message(kind string) (d api.Delivery, err error) {
 	if !d.IsGossip() {
 		d.Headers, err = withTraceContext(d.Headers, c.r)
 	}
-	d.Put.UniqueID = c.gateway != nil || c.r.Header.Get(api.HeaderShortID) == ""
+	d.Put.UniqueID = true
 	return d, err
 }
 

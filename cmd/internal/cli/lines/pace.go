@@ -3,7 +3,6 @@ package lines
 import (
 	"time"
 
-	"github.com/parley-mesh/parley/internal/control/agentconn"
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
@@ -25,12 +24,12 @@ func newPace(cfg Config) pace {
 	case cfg.Parallel > 0:
 		return pace{window: cfg.Parallel, fixed: true}
 	case isOrdered(cfg.Message):
-		return pace{window: 1, most: agentconn.MaxCalls, timeout: cfg.Timeout}
+		return pace{window: 1, most: MaxParallel, timeout: cfg.Timeout}
 	}
 	return pace{window: 1, most: MaxAutomatic, timeout: cfg.Timeout}
 }
 
-// isOrdered reports whether a pipeline delivers messages like d in order. Such messages do not wait for a handler.
+// isOrdered reports whether a session delivers messages like d in order. Such messages do not wait for a handler.
 func isOrdered(d api.Delivery) bool { return d.Kind == api.KindOutbox || mayBeQuiet(d) }
 
 func mayBeQuiet(d api.Delivery) bool {

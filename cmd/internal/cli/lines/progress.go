@@ -48,7 +48,7 @@ func (p *progress) record(err error) {
 func (s *sender) cancelOverdue() {
 	p := &s.progress
 	p.due = nil
-	for i, f := range s.flights {
+	for _, f := range s.flights {
 		if f.done || f.quiet != 0 || f.timing == timedOut {
 			continue
 		}
@@ -58,7 +58,7 @@ func (s *sender) cancelOverdue() {
 		}
 		if f.timing == timedBySender {
 			f.timing = timedOut
-			s.cancelCall(i)
+			f.cancel()
 		}
 		if !p.stalled {
 			p.since, p.stalled = time.Now(), true

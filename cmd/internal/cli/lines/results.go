@@ -4,87 +4,37 @@ import (
 	"cmp"
 	"time"
 
-	"github.com/parley-mesh/parley/internal/control/agentconn"
+	"github.com/parley-mesh/parley/internal/control/api"
 )
 
-func (s *sender) pipelineResults() <-chan agentconn.Result {
-	if s.pipeline == nil {
-		return nil
-	}
-	return s.pipeline.Results()
+// An outcome is the result of a flight.
+type outcome struct {
+	flight *flight
+	result api.Result
+	err    error            // applies to all lines that are not in faults
+	faults map[uint64]error // errors of quiet lines, by their numbers in the session
 }
 
 func (s *sender) takeResults() {
-	for range agentconn.MaxCalls {
-		select {
-		case r, open := <-s.pipelineResults():
-			s.takeFromPipeline(r, open)
-		case r := <-s.directResults:
-			s.take(r)
-		default:
-			return
-		}
+	for range len(s.outcomes) {
+		s.take(<-s.outcomes)
 	}
 }
 
-func (s *sender) takeFromPipeline(r agentconn.Result, open bool) {
-	switch {
-	case !open:
-		s.dropPipeline(s.pipeline.Lost())
-	case r.Number != 0:
-		s.takeQuietFault(r)
-	default:
-		s.take(r)
-	}
-}
-
-func (s *sender) take(r agentconn.Result) {
-	i := r.Ref - s.firstRef
-	if i >= uint64(len(s.flights)) || s.flights[i].done {
-		return
-	}
-	f := s.flights[i]
+func (s *sender) take(o outcome) {
+	f := o.flight
 	if f.timing == timedOut {
-		r.Err = s.asTimeout(r.Err)
+		o.err = s.asTimeout(o.err)
 	}
-	f.done, f.took, f.result, f.err = true, time.Since(f.began), r.Result, r.Err
+	f.done, f.took, f.outcome = true, time.Since(f.began), o
 	s.calls--
-	s.hold(f, len(r.Reply))
+	s.hold(f, len(o.result.Reply))
 	s.pace.finished(f.took)
-	s.progress.record(r.Err)
-	if r.Err != nil {
-		s.failed()
-	}
-}
-
-func (s *sender) takeQuietFault(r agentconn.Result) {
-	for _, f := range s.flights {
-		if f.done || f.quiet == 0 || r.Number-f.quiet >= uint64(len(f.sizes)) {
-			continue
-		}
-		if f.faults == nil {
-			f.faults = make(map[uint64]error)
-		}
-		f.faults[r.Number] = r.Err
-		s.failed()
-		return
-	}
-}
-
-func (s *sender) failed() {
-	if !s.KeepGoing {
+	s.progress.record(o.err)
+	// Without a confirmation from a session that is still open, further quiet lines would pile up in its buffer.
+	isStuck := f.quiet != 0 && o.err != nil && s.isConnected()
+	if isStuck || !s.KeepGoing && (o.err != nil || len(o.faults) > 0) {
 		s.stop(ErrFailed)
-	}
-}
-
-func (s *sender) dropPipeline(err error) {
-	if s.pipeline == nil {
-		return
-	}
-	s.pipeline.Close()
-	s.pipeline = nil
-	for i := range s.flights {
-		s.take(agentconn.Result{Ref: s.firstRef + uint64(i), Err: err})
 	}
 }
 
@@ -93,7 +43,6 @@ func (s *sender) report() {
 		f := s.flights[0]
 		s.flights[0] = nil
 		s.flights = s.flights[1:]
-		s.firstRef++
 		s.held -= f.held
 		for i, size := range f.sizes {
 			err := cmp.Or(f.faults[f.quiet+uint64(i)], f.err)
