@@ -1,10 +1,8 @@
 package frame
 
 import (
-	"bytes"
 	"encoding/base64"
-	"encoding/json"
-	"fmt"
+	"strconv"
 	"time"
 
 	"github.com/parley-mesh/parley/internal/control/api"
@@ -65,7 +63,29 @@ type Limits struct {
 }
 
 // Append appends a frame that has no body.
-func (f *FromAgent) Append(b []byte) []byte { return append(appendJSON(b, f), '\n') }
+func (f *FromAgent) Append(b []byte) []byte {
+	if f.Type != TypeResult || f.Outcome == "" || f.Published == nil && f.Receipt == nil {
+		return append(appendJSON(b, new(*f)), '\n') // the copy keeps f itself off the heap
+	}
+	b = appendText(begin(b, TypeResult, f.Ref), `,"outcome":`, f.Outcome)
+	b = appendText(b, `,"node":`, f.Node)
+	p := f.Published
+	switch {
+	case p == nil:
+		return end(appendJSON(append(b, `,"receipt":`...), f.Receipt))
+	case !isPlainPublished(p):
+		return end(appendJSON(append(b, `,"published":`...), p))
+	}
+	b = appendString(append(b, `,"published":{"topic":`...), p.Topic)
+	b = strconv.AppendInt(append(b, `,"nodes":`...), int64(p.Nodes), 10)
+	b = strconv.AppendInt(append(b, `,"groups":`...), int64(p.Groups), 10)
+	return end(append(b, `,"complete":true}`...))
+}
+
+// isPlainPublished reports whether p is complete, and has nothing but a topic and counts.
+func isPlainPublished(p *api.Published) bool {
+	return p.Complete && p.Similar == "" && len(p.Handled)+len(p.Failed)+len(p.Lacking)+len(p.Down)+len(p.Denied) == 0
+}
 
 func beginHandled(b []byte, ref Ref, member string) []byte {
 	b = append(begin(b, TypeResult, ref), `,"outcome":"`+api.OutcomeHandled+`"`...)
@@ -120,12 +140,8 @@ func beginMessage(b []byte, ref Ref, seq uint64, m *api.Message, raw bool) []byt
 	b = appendString(append(b, `"kind":`...), m.Kind)
 	b = appendText(b, `,"id":`, m.ID)
 	b = appendString(append(b, `,"from":`...), m.From)
-	if m.Proven {
-		b = append(b, `,"proven":true`...)
-	}
-	if m.Plain {
-		b = append(b, `,"plain":true`...)
-	}
+	b = appendFlag(b, `,"proven":`, m.Proven)
+	b = appendFlag(b, `,"plain":`, m.Plain)
 	b = appendText(b, `,"remote":`, m.Remote)
 	b = appendText(b, `,"group":`, m.Group)
 	b = appendString(append(b, `,"topic":`...), m.Topic)
@@ -134,9 +150,7 @@ func beginMessage(b []byte, ref Ref, seq uint64, m *api.Message, raw bool) []byt
 	}
 	b = appendText(b, `,"job_id":`, m.JobID)
 	b = appendNumber(b, `,"attempt":`, uint64(m.Attempt))
-	if m.WantsResult {
-		b = append(b, `,"wants_result":true`...)
-	}
+	b = appendFlag(b, `,"wants_result":`, m.WantsResult)
 	b = appendNumber(b, `,"lane":`, m.Lane)
 	if !m.Deadline.IsZero() { // rounded up, so that the handler does not give up before the sender
 		b = appendNumber(b, `,"timeout_ms":`, uint64(max(time.Until(m.Deadline).Milliseconds(), 0))+1)
@@ -149,82 +163,6 @@ func beginMessage(b []byte, ref Ref, seq uint64, m *api.Message, raw bool) []byt
 		return append(b, '}')
 	}
 	return appendSize(b, m.Body)
-}
-
-// lineCache caches the last parsed line, because consecutive published messages often have identical lines.
-type lineCache struct {
-	line  []byte
-	frame FromAgent
-	size  int64
-}
-
-// ReadAgent reads the agent's next frame. f.Reply and f.Message.Body are valid until the next call.
-// No frame can be read after an error.
-func (r *Reader) ReadAgent(f *FromAgent) error {
-	line, err := r.line()
-	if err != nil {
-		return err
-	}
-	last := &r.lastLine
-	if !bytes.Equal(line, last.line) {
-		last.line = last.line[:0]
-		var isScanned bool
-		last.size, isScanned = r.scanner.scanAgent(line, &last.frame)
-		if !isScanned {
-			last.size, err = parseAgent(line, &last.frame)
-		}
-		if err != nil {
-			return fmt.Errorf("cannot parse a frame from the agent: %w", err)
-		}
-		last.line = append(last.line, line...)
-	}
-	*f = last.frame
-	if last.size == noSize {
-		return nil
-	}
-	body, err := r.raw(int(last.size))
-	if f.Type == TypeMessage {
-		f.Message.Body = body
-	} else {
-		f.Reply = body
-	}
-	return err
-}
-
-// parseAgent parses a frame's line, and returns the size of the raw body that follows it.
-func parseAgent(line []byte, f *FromAgent) (size int64, err error) {
-	*f = FromAgent{}
-	whole := struct {
-		*FromAgent
-		Size    int64   `json:"size"`
-		Text    *string `json:"body"`
-		Base64  *string `json:"body_base64"`
-		Message struct {
-			api.MessageJSON
-			Lane          uint64    `json:"lane"`
-			TimeoutMillis uint64    `json:"timeout_ms"`
-			Expires       time.Time `json:"expires"`
-		} `json:"message"`
-	}{FromAgent: f, Size: noSize}
-	if err := json.Unmarshal(line, &whole); err != nil {
-		return noSize, err
-	}
-	if whole.Size < noSize || whole.Size > api.MaxMessage {
-		return noSize, fmt.Errorf("its size is %d", whole.Size)
-	}
-	if f.Type != TypeMessage {
-		f.Reply, err = decodeBody(whole.Text, whole.Base64)
-		return whole.Size, err
-	}
-	h := whole.Message
-	f.TimeoutMillis = h.TimeoutMillis
-	f.Message = api.Message{
-		Time: h.Time, Kind: h.Kind, ID: h.ID, From: h.From, Topic: h.Topic,
-		Group: h.Group, Proven: h.Proven, Plain: h.Plain, Remote: h.Remote, Headers: h.Headers,
-		JobID: h.JobID, Attempt: h.Attempt, WantsResult: h.WantsResult, Expires: h.Expires, Lane: h.Lane,
-	}
-	f.Message.Body, err = decodeBody(h.Body, h.Base64)
-	return whole.Size, err
 }
 
 func decodeBody(text, encoded *string) ([]byte, error) {

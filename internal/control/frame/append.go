@@ -3,14 +3,17 @@ package frame
 import (
 	"encoding/base64"
 	"encoding/json"
+	"encoding/json/jsontext"
 	"fmt"
 	"strconv"
+	"time"
 	"unicode/utf8"
 
 	"github.com/parley-mesh/parley/codec"
 )
 
 // These functions append the parts of a frame. Each name argument includes its punctuation, as in `,"topic":`.
+// Those that have a name omit a zero value.
 
 func begin(b []byte, kind string, ref Ref) []byte {
 	b = append(b, `{"type":"`...)
@@ -27,6 +30,14 @@ func end(b []byte) []byte { return append(b, '}', '\n') }
 func endWithRaw(b, body []byte) []byte {
 	b = append(end(appendSize(b, body)), body...)
 	return append(b, '\n')
+}
+
+// endWithBody is like endWithRaw, but omits an empty body.
+func endWithBody(b, body []byte) []byte {
+	if len(body) == 0 {
+		return end(b)
+	}
+	return endWithRaw(b, body)
 }
 
 func appendSize(b, body []byte) []byte {
@@ -55,9 +66,39 @@ func appendNumber(b []byte, name string, n uint64) []byte {
 	return strconv.AppendUint(append(b, name...), n, 10)
 }
 
+func appendInt(b []byte, name string, n int) []byte {
+	if n == 0 {
+		return b
+	}
+	return strconv.AppendInt(append(b, name...), int64(n), 10)
+}
+
+func appendFlag(b []byte, name string, isSet bool) []byte {
+	if !isSet {
+		return b
+	}
+	return append(append(b, name...), "true"...)
+}
+
+func appendDuration(b []byte, name string, d time.Duration) []byte {
+	if d == 0 {
+		return b
+	}
+	b = append(append(b, name...), '"')
+	return append(append(b, d.String()...), '"')
+}
+
+func appendList(b []byte, name string, list []string) []byte {
+	if list == nil {
+		return b
+	}
+	return appendJSON(append(b, name...), list)
+}
+
 func appendString(b []byte, s string) []byte {
 	if !isPlainText(s) {
-		return appendJSON(b, s)
+		b, _ = jsontext.AppendQuote(b, s) // its only error reports that invalid UTF-8 became U+FFFD
+		return b
 	}
 	b = append(b, '"')
 	b = append(b, s...)

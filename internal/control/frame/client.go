@@ -1,17 +1,15 @@
 package frame
 
 import (
-	"encoding/json"
-	"reflect"
-	"strconv"
 	"time"
+	"unicode/utf8"
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
 // FromClient is a frame that a client sends to the agent, such as a message or an answer. The comment on each field
-// lists the types of frame that use it; see also layout.go.
+// lists the types of frame that use it; see also structs.go.
 type FromClient struct {
 	Type string
 	Ref  Ref
@@ -33,22 +31,24 @@ type FromClient struct {
 	Seq    uint64     // answer
 	Answer api.Answer // answer; its Reply is in Body
 
-	Raw   bool // hello: the agent may send raw bodies
-	Pings bool // hello: the client writes something after each ping
-	Marks bool // hello: the client answers TypeMark frames
-	Lanes bool // hello: the client keeps the order of messages that have a lane
+	Hello
 
-	Results   bool   // hello: an answer without a body is an empty result
-	Outputs   bool   // hello: a request's fault may have a body, the output of the failed command
-	Goodbye   bool   // hello: the agent sends TypeGoodbye at the end of a graceful shutdown
-	Unordered bool   // hello: the agent may reorder pushes, publishes and stored messages that have a Ref
-	Language  string // hello: the client library for which advice is worded
+	Kind   string              // flush: limits the flush to publishes, or to the pushes to Node
+	Report *api.ListenerReport // report, which only the parley command sends
+}
 
-	Kind string // flush: limits the flush to publishes, or to the pushes to Node
-
-	// Only the parley command uses these fields; see also IsForCommands.
-	Wording string              // hello: WordingCommand, or empty
-	Report  *api.ListenerReport // report
+// Hello holds the options of a hello frame.
+type Hello struct {
+	Raw       bool   `json:"raw"`                      // the agent may send raw bodies
+	Pings     bool   `json:"pings"`                    // the client writes something after each ping
+	Marks     bool   `json:"marks"`                    // the client answers TypeMark frames
+	Lanes     bool   `json:"lanes"`                    // the client keeps the order of messages that have a lane
+	Results   bool   `json:"results"`                  // an answer without a body is an empty result
+	Outputs   bool   `json:"outputs"`                  // a request's fault may have a body, the output of the failed command
+	Goodbye   bool   `json:"goodbye"`                  // the agent sends TypeGoodbye at the end of a graceful shutdown
+	Unordered bool   `json:"unordered"`                // the agent may reorder pushes, publishes and stored messages that have a Ref
+	Language  string `json:"language"`                 // the client library for which advice is worded
+	Wording   string `json:"wording" frame:"unlisted"` // WordingCommand, or empty
 }
 
 // WordingCommand requests faults in the form that the control socket's HTTP routes use: with Exit and Reason, and
@@ -72,8 +72,13 @@ func (f *FromClient) IsQuiet() bool {
 	return f.Ref.IsZero() && (f.Type == api.KindPush || f.Type == api.KindPublish && !f.Acked)
 }
 
+func (f *FromClient) hasTopic() bool {
+	return f.IsMessage() || f.Type == TypeAudience || f.Type == TypeQuery
+}
+
+// IsForCommands reports whether f uses a feature that only Parley's own programs may use, on the Unix socket.
 func (f *FromClient) IsForCommands() bool {
-	return f.Type == TypeReport || f.Wording != "" || f.Listener.Paused ||
+	return f.Type == TypeReport || f.Wording != "" || f.Listener.Paused || !utf8.ValidString(f.Owner) ||
 		f.Type == TypeAnswer && (!f.Answer.Verdict.HasRun() || f.Answer.ExitCode != 0) ||
 		f.Type == TypeSubscribe && len(f.Listener.Topics) > 1
 }
@@ -81,87 +86,4 @@ func (f *FromClient) IsForCommands() bool {
 // Delivery returns the message in f. It shares f's Body.
 func (f *FromClient) Delivery() api.Delivery {
 	return api.Delivery{Kind: f.Type, SendOptions: f.SendOptions, Headers: f.Headers, Body: f.Body}
-}
-
-// Append appends the encoding of f, with a raw body, to b. It omits the fields that f's type does not have.
-func (f *FromClient) Append(b []byte) []byte {
-	b = begin(b, f.Type, f.Ref)
-	layout := layouts[f.Type]
-	for _, field := range layout.fields {
-		b = appendField(b, field.name, field.in(f))
-	}
-	// Write an empty topic explicitly, because omitting the field would select the default topic.
-	if (f.IsMessage() || f.Type == TypeAudience || f.Type == TypeQuery) && f.Topic == "" {
-		b = append(b, `,"topic":""`...)
-	}
-	if !layout.hasBody || len(f.Body) == 0 {
-		return end(b)
-	}
-	return endWithRaw(b, f.Body)
-}
-
-func appendField(b []byte, name string, value any) []byte {
-	if isZero(value) {
-		return b
-	}
-	b = append(appendString(append(b, ','), name), ':')
-	switch v := value.(type) {
-	case *string:
-		return appendString(b, *v)
-	case *time.Duration:
-		return appendString(b, v.String())
-	case *codec.Headers:
-		return appendHeaders(b, *v)
-	case single:
-		return appendString(b, (*v.list)[0])
-	case several:
-		return appendJSON(b, v.list)
-	case *bool, verdictFlag:
-		return append(b, "true"...)
-	case *uint64:
-		return strconv.AppendUint(b, *v, 10)
-	}
-	return appendJSON(b, value)
-}
-
-func isZero(value any) bool {
-	switch v := value.(type) {
-	case single:
-		return len(*v.list) != 1
-	case several:
-		return len(*v.list) < 2
-	case verdictFlag:
-		return *v.verdict != v.means
-	}
-	return reflect.ValueOf(value).Elem().IsZero()
-}
-
-// single is a JSON string field that is stored as a list of one element.
-type single struct{ list *[]string }
-
-func (s single) decode(data []byte) error {
-	var text string
-	err := json.Unmarshal(data, &text)
-	if text != "" {
-		*s.list = []string{text}
-	}
-	return err
-}
-
-// several is a JSON array field, which is used instead of a single for two or more elements.
-type several struct{ list *[]string }
-
-// verdictFlag is a boolean JSON field that encodes one verdict.
-type verdictFlag struct {
-	verdict *api.Verdict
-	means   api.Verdict
-}
-
-func (v verdictFlag) decode(data []byte) error {
-	var isSet bool
-	err := json.Unmarshal(data, &isSet)
-	if isSet {
-		*v.verdict = max(*v.verdict, v.means)
-	}
-	return err
 }

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"reflect"
+	"slices"
 	"strings"
 	"testing"
 	"testing/iotest"
@@ -66,8 +67,16 @@ func TestReadClientParsesOrRejectsFrames(t *testing.T) {
 		"many members":         {raw(`"headers":[`+strings.Repeat(`"}",`, 600)+`1],`, 3) + flush, `send 1 usage|flush 9 ""|EOF`},
 		"deep":                 {raw(`"x":`+strings.Repeat(`{"size":`, 99)+"7"+strings.Repeat("}", 99)+",", 3) + flush, `send 1 usage|flush 9 ""|EOF`},
 		"long key":             {raw(`"`+strings.Repeat(`\"`, 2000)+`":1,`, 3) + flush, `send 1 usage|flush 9 ""|EOF`},
-		"long line":            {`{ "body": "` + strings.Repeat("x", 2*MaxLine) + `", "type": "send", "ref": "a,b" }` + "\r\n" + flush, `send "a,b" too_large|flush 9 ""|EOF`},
-		"long line and a body": {raw(`"topic":"`+strings.Repeat("x", MaxLine)+`",`, 3) + flush, `send 1 too_large|flush 9 ""|EOF`},
+		"long line":            {`{ "body": "` + strings.Repeat("x", 2*MaxLine) + `", "type": "send", "ref": "a,b" }` + "\r\n" + flush, "broken: too_large"},
+		"large text":           {`{"body":"` + strings.Repeat("x", api.MaxMessage+1) + `","type":"send","ref":1}` + "\n" + flush, `send 1 too_large|flush 9 ""|EOF`},
+		"field given twice":    {raw(`"key":null,"key":"k",`, 3) + flush, `send 1 usage|flush 9 ""|EOF`},
+		"type given twice":     {raw(`"type":"push",`, 3) + flush, `push 1 usage|flush 9 ""|EOF`},
+		"upper case":           {raw(`"Topic":"t",`, 3) + flush, `send 1 usage|flush 9 ""|EOF`},
+		"lone surrogate":       {`{"type":"send","ref":"\ud800","body":"\udc00"}` + "\n", "send \"\ufffd\" \"\ufffd\"|EOF"},
+		"escaped type":         {`{"type":"s\u0065nd","ref":1}` + "\n", `send 1 ""|EOF`},
+		"not UTF-8":            {raw("\"key\":\"\xff\",", 3) + flush, "broken: usage"},
+		"text after the frame": {`{"type":"flush"}}` + "\n" + flush, "broken: usage"},
+		"ref after an error":   {`{"type":"send","wait":1,"size":1,"ref":2}` + "\nx\n" + flush, `send 2 usage|flush 9 ""|EOF`},
 		"deep and unfinished":  {`{"ref":1,"x":` + strings.Repeat("[", 99) + "\n" + flush, "broken: usage"},
 		"half a line":          {flush + `{"type"`, `flush 9 ""|unexpected EOF`},
 		"half a body":          {`{"type":"send","size":5}` + "\nab", "unexpected EOF"},
@@ -98,6 +107,17 @@ func TestErrorsSayWhatToWrite(t *testing.T) {
 		`{"type":"broadcast","to":""}`:             "invalid to",
 		`{"type":"flush","ref":-1}`:                "integer from 0",
 		`{"type":"flush","ref":90071992547409930}`: "integer from 0",
+		`{"type":"send","wait":1}`:                 "wait must be true or false",
+		`{"type":"send","node":1}`:                 "node must be a string",
+		`{"type":"send","key":"a","key":"b"}`:      `"key" is given twice`,
+		`{"type":"send","headers":{"a b":""}}`:     "headers: the name of header 1",
+		`{"type":"send","owner_base64":""}`:        "must not be empty",
+		`{"type":"listen","topics":[1]}`:           "topics must be a list of strings",
+		`{"type":"listen","slots":1.5}`:            "slots must be a whole number",
+		`{"type":"answer","seq":-1}`:               "seq must be a whole number",
+		`{"type":"outbox","attempts":0}`:           "attempts must be from 1",
+		`{"type":"outbox","ttl":"0s"}`:             "not a positive duration",
+		`{"type":"publish","node":"n"}`:            `has no field "node"`,
 		`{"type":"send","size":0}`:                 "a text message cannot have a raw body",
 	} {
 		err := ParseText([]byte(line), new(FromClient))
@@ -179,22 +199,81 @@ func TestAgentFramesAreRead(t *testing.T) {
 	}
 }
 
-// Frequent frames use the fast scanner, which does not allocate.
-func TestFrequentFramesAreScanned(t *testing.T) {
-	request := Message(NumberRef(7), api.Delivery{Kind: api.KindRequest, Node: "@g", Topic: "t", Body: []byte("x")}, time.Minute)
-	publish := Message(Ref{}, api.Delivery{Kind: api.KindPublish, Topic: "news"}, 0)
-	answer := FromClient{Type: TypeAnswer, Ref: NumberRef(1), Seq: 2, Body: []byte("y")}
-	stream := answer.Append(publish.Append(request.Append(nil)))
-	r := NewReader(readerFunc(func(b []byte) (int, error) { return copy(b, stream), nil }))
-	var f FromClient
-	allocs := testing.AllocsPerRun(100, func() {
-		for range 3 {
-			if err := r.ReadClient(&f); err != nil {
-				t.Fatal(err)
+// Frames that differ only in their ref, seq and size come from the line cache, which does not allocate.
+func TestSimilarFramesAreNotDecodedAgain(t *testing.T) {
+	for _, s := range clientSamples {
+		r, f := s.reader(), new(FromClient)
+		if allocs := testing.AllocsPerRun(100, func() { _ = r.ReadClient(f) }); allocs > 0 && s.name != "mixed" && s.name != "traced" {
+			t.Errorf("%s: got %v allocations, want 0", s.name, allocs)
+		}
+	}
+}
+
+func TestResultsDoNotShareAReceipt(t *testing.T) {
+	for _, p := range []api.Published{{Topic: "t", Complete: true}, {Topic: "t", Handled: []string{"a"}}} {
+		line := (&FromAgent{Type: TypeResult, Ref: NumberRef(1), Outcome: api.OutcomeQueued, Published: &p}).Append(nil)
+		r := NewReader(bytes.NewReader(bytes.Repeat(line, 2)))
+		for range 2 {
+			var f FromAgent
+			if err := r.ReadAgent(&f); err != nil || !reflect.DeepEqual(f.Published, &p) {
+				t.Fatalf("got %+v (%v), want %+v", f.Published, err, p)
+			}
+			f.Published.Topic = "changed"
+			clear(f.Published.Handled)
+		}
+	}
+}
+
+func TestOwnerMayBeAnyBytes(t *testing.T) {
+	for _, kind := range []string{api.KindSend, api.KindRequest, api.KindPush} {
+		sent := FromClient{Type: kind, Node: "@g", Owner: "\xff\x00"}
+		var got FromClient
+		if err := ParseText(sent.Append(nil), &got); err != nil || got.Owner != sent.Owner || !got.IsForCommands() {
+			t.Errorf("%s: got owner %q (%v), want %q for local clients only", kind, got.Owner, err, sent.Owner)
+		}
+	}
+}
+
+// Each field of each struct must set its own part of a FromClient, be written by Append, and treat null as omitted.
+func TestEveryFieldSurvivesARoundTrip(t *testing.T) {
+	values := []string{`true`, `7`, `"1h"`, `"@g"`, `"/w=="`, `["a","b"]`, `{"slots":1}`, `{"a":"b"}`}
+	for _, kind := range append(ClientTypes(), TypeReport) {
+		parse := func(fields string) (f FromClient, err error) {
+			return f, ParseText([]byte(`{"type":"`+kind+`"`+fields+`}`), &f)
+		}
+		plain, _ := parse("")
+		setBy := map[string]string{string(plain.Append(nil)): "nothing"}
+		for name := range structFields(kind) {
+			if name == "type" || name == "size" {
+				continue
+			}
+			if f, err := parse(`,"` + name + `":null`); err != nil || !reflect.DeepEqual(f, plain) {
+				t.Errorf("%s: a null %s gives %+v (%v)", kind, name, f, err)
+			}
+			i := slices.IndexFunc(values, func(value string) bool {
+				_, err := parse(`,"` + name + `":` + value)
+				return err == nil
+			})
+			f, _ := parse(`,"` + name + `":` + values[i])
+			written := f.Append(nil)
+			var again FromClient
+			if err := NewReader(bytes.NewReader(written)).ReadClient(&again); err != nil || !reflect.DeepEqual(again, f) {
+				t.Errorf("%s: %s is written as %s (%v)", kind, name, written, err)
+			}
+			if other := setBy[string(written)]; other != "" || !bytes.Contains(written, []byte(`"`+name+`"`)) && f.Body == nil {
+				t.Errorf("%s: %s is written as %s, like %q", kind, name, written, other)
+			}
+			setBy[string(written)] = name
+		}
+	}
+}
+
+func TestMessagesHaveThePublicOptions(t *testing.T) {
+	for _, kind := range ClientTypes() {
+		for _, option := range api.PublicOptions(kind) {
+			if !slices.Contains(Fields(kind), option.Name) {
+				t.Errorf("%s lacks %s", kind, option.Name)
 			}
 		}
-	})
-	if allocs > 0 {
-		t.Errorf("got %v allocations, want 0", allocs)
 	}
 }

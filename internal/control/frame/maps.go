@@ -29,21 +29,6 @@ type MapFields struct {
 	Again   bool // the watch continues an earlier one
 }
 
-var (
-	fieldMapKey  = field{name: "key", in: func(f *FromClient) any { return &f.Map.Key }}
-	fieldPrefix  = field{name: "prefix", in: func(f *FromClient) any { return &f.Map.Prefix }}
-	fieldDefault = field{name: "default", in: func(f *FromClient) any { return &f.Map.Default }}
-	fieldAgain   = field{name: "again", in: func(f *FromClient) any { return &f.Map.Again }}
-)
-
-func mapFields(more ...field) []field {
-	return append([]field{
-		{name: "map", in: func(f *FromClient) any { return &f.Map.Name }},
-		fieldTimeout,
-		{name: "wait", in: func(f *FromClient) any { return &f.Wait }},
-	}, more...)
-}
-
 // AppendValue appends f with a map value or job result as its body. If value is nil, the frame has no body.
 func (f *FromAgent) AppendValue(b, value []byte, raw bool) []byte {
 	switch {

@@ -34,9 +34,6 @@ func LineNeeds(n int) int {
 	return n
 }
 
-// maxSkippedLine is how many bytes of an oversized line a Reader skips before it gives up on the stream.
-const maxSkippedLine = 64 << 20
-
 var errLongLine = fmt.Errorf("a frame's line is longer than %d bytes", MaxLine)
 
 // Reader reads frames from a byte stream. It reads from its source only when no complete frame is buffered, so the
@@ -48,8 +45,8 @@ type Reader struct {
 	unread []byte // a subslice of buf
 	filled bool   // the latest read filled the buffer
 
-	scanner  scanner
-	lastLine lineCache
+	client parserPair[clientParser]
+	agent  parserPair[agentParser]
 }
 
 func NewReader(source io.Reader) *Reader { return &Reader{source: source} }
@@ -94,37 +91,14 @@ func (r *Reader) ReadClient(f *FromClient) (err error) {
 // readHead reads and parses the next line. If the source fails, size is noSize.
 func (r *Reader) readHead(f *FromClient) (size int64, err error) {
 	line, err := r.line()
-	if err == errLongLine {
-		return r.skipLongLine(f)
+	if err == errLongLine { // finding the next frame would mean reading a line of any length
+		err = BrokenError{api.NewFault(api.CodeTooLarge, "", fmt.Sprintf("%v; a body can be up to %d bytes", err, api.MaxMessage), nil)}
 	}
 	if err != nil {
 		*f = FromClient{}
 		return noSize, err
 	}
-	if size, ok := r.scanner.scan(line, f); ok {
-		return size, nil
-	}
-	return parse(line, f)
-}
-
-func (r *Reader) skipLongLine(f *FromClient) (size int64, err error) {
-	why := api.NewFault(api.CodeTooLarge, "", fmt.Sprintf("%v; a body can be up to %d bytes", errLongLine, api.MaxMessage), nil)
-	var s skimmer
-	for skipped := 0; s.state != skimLost && skipped < maxSkippedLine; {
-		if err := r.fill(1, 1); err != nil {
-			*f = FromClient{}
-			return noSize, err
-		}
-		piece, rest, isLast := bytes.Cut(r.unread, []byte{'\n'})
-		s.write(piece)
-		skipped += len(piece)
-		r.unread = rest
-		if isLast {
-			return s.reject(f, why)
-		}
-	}
-	*f = FromClient{}
-	return noSize, BrokenError{why}
+	return r.client.choose(line, `{"type":"answer"`).parse(line, f)
 }
 
 func (r *Reader) line() ([]byte, error) {

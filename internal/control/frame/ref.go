@@ -1,7 +1,6 @@
 package frame
 
 import (
-	"encoding/json"
 	"fmt"
 	"strconv"
 )
@@ -10,6 +9,8 @@ const (
 	maxRefText   = 128     // bytes
 	maxRefNumber = 1 << 53 // larger integers are not exact in JavaScript
 )
+
+var errRef = mustBe(fmt.Sprintf("an integer from 0 to 2^53, or a string of up to %d bytes", maxRefText))
 
 // Ref is a client's identifier for a call or listener: a number or a string. Refs are comparable, and the zero value
 // means no ref.
@@ -39,14 +40,15 @@ func (r Ref) append(b []byte) []byte {
 func (r Ref) MarshalJSON() ([]byte, error) { return r.append(nil), nil }
 
 func (r *Ref) UnmarshalJSON(data []byte) error {
-	if n, err := strconv.ParseUint(string(data), 10, 64); err == nil && n <= maxRefNumber {
-		*r = NumberRef(n)
-		return nil
+	var n number
+	var s text
+	switch {
+	case data[0] != '"' && n.UnmarshalJSON(data) == nil && n <= maxRefNumber:
+		*r = NumberRef(uint64(n))
+	case s.UnmarshalJSON(data) == nil && len(s) <= maxRefText:
+		*r = TextRef(string(s))
+	default:
+		return errRef
 	}
-	var text string
-	if json.Unmarshal(data, &text) != nil || len(text) > maxRefText {
-		return fmt.Errorf("it must be an integer from 0 to 2^53, or a string of up to %d bytes", maxRefText)
-	}
-	*r = TextRef(text)
 	return nil
 }
