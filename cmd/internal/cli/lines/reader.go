@@ -15,7 +15,7 @@ var errUTF16 = errors.New(`it is UTF-16, as produced by Windows PowerShell; save
 
 type line struct {
 	body []byte // nil if the line is over the limit
-	size int64
+	size int64  // for a line over the limit, the limit plus one
 }
 
 // reader splits its source into lines. A line ends with LF, CRLF or the end of the input, and may contain any other
@@ -24,14 +24,14 @@ type reader struct {
 	source io.Reader
 	limit  int // maximum line length in bytes
 
-	buf     []byte
-	begun   bool   // the start of the input was checked for a byte order mark
-	rest    []byte // the incomplete last line
-	skipped int64  // bytes dropped from the start of an oversized line
+	buf      []byte
+	begun    bool   // the start of the input was checked for a byte order mark
+	rest     []byte // the incomplete last line
+	skipping bool   // the incomplete last line is oversized, and was already returned
 }
 
-// read calls Read once, and returns the lines that are now complete. Later calls do not overwrite them. It may return
-// lines together with an error, which is io.EOF at the end of the input.
+// read calls Read once, and returns the lines that are now complete or known to be oversized. Later calls do not
+// overwrite them. It may return lines together with an error, which is io.EOF at the end of the input.
 func (r *reader) read() (lines []line, err error) {
 	if r.buf == nil {
 		r.buf = make([]byte, readSize)
@@ -57,29 +57,29 @@ func (r *reader) read() (lines []line, err error) {
 			break
 		}
 		end := searched + i
-		lines = append(lines, r.finish(bytes.TrimSuffix(r.rest[:end], []byte("\r"))))
-		r.rest, searched = r.rest[end+1:], 0
+		if !r.skipping {
+			lines = append(lines, r.finish(bytes.TrimSuffix(r.rest[:end], []byte("\r"))))
+		}
+		r.rest, searched, r.skipping = r.rest[end+1:], 0, false
 	}
-	// After any error other than EOF, the rest may be a truncated line, which must not be sent.
-	if err == io.EOF && len(r.rest) > 0 {
+	switch {
+	case r.skipping:
+		r.rest = nil
+	case len(bytes.TrimSuffix(r.rest, []byte("\r"))) > r.limit: // a final CR may be the start of a CRLF
+		lines = append(lines, r.finish(r.rest))
+		r.rest, r.skipping = nil, true
+	case err == io.EOF && len(r.rest) > 0: // after any other error, the rest may be truncated and must not be sent
 		lines = append(lines, r.finish(r.rest))
 		r.rest = nil
-	}
-	// Keep the last byte, because it may be the CR of a CRLF.
-	if last := len(r.rest) - 1; last > r.limit {
-		r.skipped += int64(last)
-		r.rest = r.rest[last:]
 	}
 	return lines, err
 }
 
 func (r *reader) finish(body []byte) line {
-	l := line{size: r.skipped + int64(len(body))}
-	if l.size <= int64(r.limit) {
-		l.body = body[:len(body):len(body)]
+	if len(body) > r.limit {
+		return line{size: int64(r.limit) + 1}
 	}
-	r.skipped = 0
-	return l
+	return line{body: body[:len(body):len(body)], size: int64(len(body))}
 }
 
 func mayBecomeMark(start []byte) bool {

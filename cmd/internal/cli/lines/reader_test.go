@@ -14,7 +14,7 @@ import (
 
 const testLimit = 8
 
-// readAll returns the lines of source. A line longer than testLimit is returned as "#SIZE".
+// readAll returns the lines of source. A line longer than testLimit is returned as "#".
 func readAll(source io.Reader) (all []string, err error) {
 	r := &reader{source: source, limit: testLimit}
 	var kept []line // checks that later reads do not overwrite earlier bodies
@@ -28,7 +28,7 @@ func readAll(source io.Reader) (all []string, err error) {
 	}
 	for _, l := range kept {
 		if l.size > testLimit {
-			all = append(all, fmt.Sprint("#", l.size))
+			all = append(all, "#")
 		} else {
 			all = append(all, string(l.body))
 		}
@@ -56,13 +56,27 @@ func TestLineSplitting(t *testing.T) {
 		"\ufeffa\n\ufeffb\n":          {"a", "\ufeffb"},
 		"\xef\xbb":                    {"\xef\xbb"},
 		"\xff\x00 \t\n":               {"\xff\x00 \t"},
-		"\ufeff12345678\r\n123456789": {"12345678", "#9"},
-		"123456789012345\r\na\n":      {"#15", "a"},
+		"\ufeff12345678\r\n123456789": {"12345678", "#"},
+		"123456789012345\r\na\n":      {"#", "a"},
 	} {
 		for _, source := range sources(input) {
 			if got, err := readAll(source); err != io.EOF || !slices.Equal(got, want) {
 				t.Errorf("%q: %q, %v; want %q", input, got, err, want)
 			}
+		}
+	}
+}
+
+func TestOversizedLineIsReportedBeforeItsEnd(t *testing.T) {
+	r := &reader{source: io.MultiReader(strings.NewReader("a\n123456789"), strings.NewReader("and more"), strings.NewReader("\nb\n")), limit: testLimit}
+	for i, want := range [][]int64{{1, testLimit + 1}, nil, {1}} {
+		lines, err := r.read()
+		var sizes []int64
+		for _, l := range lines {
+			sizes = append(sizes, l.size)
+		}
+		if err != nil || !slices.Equal(sizes, want) {
+			t.Errorf("read %d: got lines of sizes %v (%v), want %v", i+1, sizes, err, want)
 		}
 	}
 }
@@ -94,7 +108,7 @@ func FuzzReader(f *testing.F) {
 				l = strings.TrimSuffix(body, "\r")
 			}
 			if len(l) > testLimit {
-				l = fmt.Sprint("#", len(l))
+				l = "#"
 			}
 			want = append(want, l)
 		}
