@@ -24,9 +24,8 @@ var (
 	OptionFailFast = Option{Name: "fail_fast", long: "fail-fast"}
 )
 
-// Query is a request to a list of nodes, or to every member of a group or of the cluster. The caller fetches the
-// [Audience], and then sends an ordinary request to each node. It therefore knows the outcome at every node, even if
-// the agent exits during the query.
+// Query is a request to a list of nodes, or to every member of a group or of the cluster. It is run by fetching the
+// [Audience], and then sending an ordinary request to each node.
 type Query struct {
 	SendOptions // Node is the target (see queries.ParseTarget), or empty for all nodes
 	Headers     codec.Headers
@@ -35,6 +34,8 @@ type Query struct {
 	Timeout  time.Duration // for each node, and for finding the audience
 	Parallel int           // concurrent requests; 0 means fanout.DefaultParallel, and disables fanout.Watcher
 	FailFast bool          // start no further request after a failure
+
+	Consumed <-chan struct{} // see fanout.Plan; may be nil
 
 	// OnWatch, if not nil, reports on nodes whose outcome is unknown. It is called with protocol.QueryRunning when the
 	// query starts to wait for such a node, and with the final state if the node finishes. Calls may be concurrent.
@@ -140,7 +141,10 @@ func (q Query) Concurrency(a Audience) int {
 // Run sends the request to each node of a by calling deliver, such as [Sender.Deliver]. It yields exactly one Reply for
 // each node, in the manner of [fanout.Run].
 func (q Query) Run(ctx context.Context, a Audience, deliver func(context.Context, Delivery) (Result, error)) iter.Seq[Reply] {
-	plan := fanout.Plan{Nodes: a.Nodes, Unreached: make(map[string]error), Parallel: q.Concurrency(a), Timeout: q.Timeout, FailFast: q.FailFast}
+	plan := fanout.Plan{
+		Nodes: a.Nodes, Unreached: make(map[string]error),
+		Parallel: q.Concurrency(a), Timeout: q.Timeout, FailFast: q.FailFast, Consumed: q.Consumed,
+	}
 	for node, failure := range a.Unreached {
 		plan.Unreached[node] = unreachedFault(node, failure)
 	}

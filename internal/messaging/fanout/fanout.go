@@ -39,6 +39,10 @@ type Plan struct {
 
 	// Watcher, if not nil, makes Parallel also count remote work that outlives its call.
 	Watcher *Watcher
+
+	// Consumed, if not nil, is for a loop body that forwards the results to their real consumer. Each call then keeps
+	// its slot after the loop body, until a value arrives on Consumed. Once it is closed, no further call starts.
+	Consumed <-chan struct{}
 }
 
 // Watcher tracks remote work that outlives its call. The node keeps its slot until the work has finished. If AwaitEnd
@@ -116,12 +120,12 @@ func (r *run[T]) callNodes(yield func(Result[T]) bool) bool {
 		defer ticker.Stop()
 		nextBatch = ticker.C
 	}
-	running, watched := 0, 0 // each holds a slot
-	due := r.Parallel        // number of calls that must have started, even if no slot is free
-	done := r.ctx.Done()
+	running, held := 0, 0 // slots of running calls, and of finished ones that are watched or not yet consumed
+	due := r.Parallel     // number of calls that must have started, even if no slot is free
+	done, consumed := r.ctx.Done(), r.Consumed
 	for {
 		before := r.started
-		for r.hasMore() && (running+watched < r.Parallel || r.started < due) {
+		for r.hasMore() && (running+held < r.Parallel || r.started < due) {
 			r.startNext()
 			running++
 		}
@@ -135,7 +139,7 @@ func (r *run[T]) callNodes(yield func(Result[T]) bool) bool {
 		select {
 		case c := <-r.results:
 			if c == nil {
-				watched--
+				held--
 				continue
 			}
 			running--
@@ -145,7 +149,16 @@ func (r *run[T]) callNodes(yield func(Result[T]) bool) bool {
 			}
 			if r.Watcher != nil && r.Watcher.MayBeRunning(result.Err) && r.hasMore() {
 				r.watch(r.ctx, result.Node)
-				watched++
+				held++
+			}
+			if consumed != nil {
+				held++
+			}
+		case _, isOpen := <-consumed:
+			held--
+			if !isOpen {
+				r.stop(errors.New("the query was stopped by its caller"))
+				consumed = nil
 			}
 		case <-done:
 			r.cancelStarted()

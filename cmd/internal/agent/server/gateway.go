@@ -130,7 +130,7 @@ type HTTPServer struct {
 	*HTTPListener
 	conns   *connLimiter
 	bodies  *budget
-	queries *budget
+	queries requestBudget
 	streams *budget
 	tickets *tickets
 	feeds   feeds
@@ -151,7 +151,7 @@ func ServeHTTP(l *HTTPListener, a Backend, log *slog.Logger) *HTTPServer {
 }
 
 func serveGateway(l *HTTPListener, a Backend, log *slog.Logger, lim limits) *HTTPServer {
-	g := &HTTPServer{HTTPListener: l, bodies: newBudget(lim.bodies), queries: newBudget(lim.queries), streams: newBudget(lim.streams), tickets: newTickets(lim.tickets, lim.ticket)}
+	g := &HTTPServer{HTTPListener: l, bodies: newBudget(lim.bodies), queries: newRequestBudget(lim.queries), streams: newBudget(lim.streams), tickets: newTickets(lim.tickets, lim.ticket)}
 	g.base = newBase(g, a, log, lim, maxHeader)
 	g.conns = newConnLimiter(l.tcp, lim.conns, &g.stats)
 	g.accept(g.conns)

@@ -9,7 +9,7 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
-// limits holds a server's limits. The control socket uses only bodies, header, body, idle, and the fields from
+// limits holds a server's limits. The control socket uses only bodies, queries, header, body, idle, and the fields from
 // inFlight on.
 type limits struct {
 	conns     int

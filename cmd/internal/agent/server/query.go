@@ -28,6 +28,24 @@ func requestAllQuery() []string {
 	return names
 }
 
+// requestBudget limits the concurrent requests of queries. The gateway has one for all of its clients, and each
+// session on the control socket has its own.
+type requestBudget struct {
+	*budget
+	limit int
+}
+
+func newRequestBudget(limit int) requestBudget { return requestBudget{newBudget(limit), limit} }
+
+func (b requestBudget) Take(n int) error {
+	if !b.take(n) {
+		return reject(api.CodeBusy, "queries cannot run more than %d requests concurrently; try again in a moment, or lower parallel", b.limit)
+	}
+	return nil
+}
+
+func (b requestBudget) Release(n int) { b.give(n) }
+
 // audience lists the nodes that a query addresses.
 func (b *base) audience(ctx context.Context, to api.SendOptions) (api.Audience, error) {
 	if err := b.awaitJoin(ctx, false); err != nil {
@@ -53,10 +71,10 @@ func (c *apiCall) requestAll(ctx context.Context) (any, error) {
 		return nil, err
 	}
 	slots := q.Concurrency(audience)
-	if !c.gateway.queries.take(slots) {
-		return nil, reject(api.CodeBusy, "the gateway's queries cannot run more than %d requests concurrently; try again in a moment, or lower parallel", c.limits.queries)
+	if err := c.gateway.queries.Take(slots); err != nil {
+		return nil, err
 	}
-	defer c.gateway.queries.give(slots)
+	defer c.gateway.queries.Release(slots)
 
 	// Replace ctx, because its timeout is meant for each node rather than for the whole query. A query can run for
 	// long, so cancel it if its token is invalidated.

@@ -88,10 +88,18 @@ func (w *specChecker) queryFrames(send, expect func(string)) {
 	expect("result")
 	send(`{"type":"audience","ref":1,"to":"a,b,c","alive":true}`)
 	expect("result")
-	for _, output := range []string{"text", "\xff"} {
-		w.agent.setErr(commandFailure(output))
+	for _, c := range []struct{ output, body string }{{"text", `"body":"x"`}, {"\xff", `"body_base64":"/w=="`}} {
+		w.agent.setErr(commandFailure(c.output))
 		send(`{"type":"request","ref":1,"node":"n"}`)
 		expect("fault")
+
+		send(`{"type":"query","ref":1,"to":"@live","topic":"t","headers":{"a":"b"},"timeout":"1s","wait":true,"key":"k","ttl":"1m",` +
+			`"idempotent":true,"alive":false,"parallel":1,"fail_fast":true,` + c.body + `}`)
+		expect("attached")
+		send(`{"type":"answer","ref":1,"seq":1}`)
+		expect("reply")
+		expect("reply")
+		expect("end")
 	}
 	w.agent.setErr(nil)
 }

@@ -35,6 +35,7 @@ func (c *apiCall) session(ctx context.Context) (any, error) {
 	early, _ := buffered.Peek(buffered.Reader.Buffered())
 	cfg := c.sessionConfig(c.rights)
 	cfg.IsLocal = true
+	cfg.Requests = newRequestBudget(c.limits.queries)
 	cfg.Check = checkMessage
 	cfg.Fault = func(err error, isMessage bool, wording string) *api.Fault {
 		if wording == frame.WordingCommand {

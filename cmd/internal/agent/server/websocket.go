@@ -40,7 +40,7 @@ func (c *apiCall) websocket(ctx context.Context) (any, error) {
 	pinging.Go(conn.keepAlive) // exits when Serve closes conn
 
 	cfg := g.sessionConfig(c.rights)
-	cfg.Bodies = bodyBudget{g}
+	cfg.Bodies, cfg.Requests = bodyBudget{g}, g.queries
 	cfg.Check = checkPublicMessage
 	cfg.Fault = func(err error, isMessage bool, wording string) *api.Fault {
 		return c.fault(err, isMessage, sessionWording(wording))

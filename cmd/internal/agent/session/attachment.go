@@ -26,7 +26,7 @@ const (
 )
 
 // An attachment is a long-lived operation of a session. For a listener or subscription, it is the api.Sink for the
-// messages. A map's list, watch or hold is also an attachment, but has no listener ID.
+// messages. A query and a map's list, watch or hold are also attachments, but have no listener ID.
 type attachment struct {
 	*session
 	ref    frame.Ref
@@ -38,13 +38,15 @@ type attachment struct {
 	isAnnounced    atomic.Bool            // the "attached" frame has been queued
 
 	entries *entryWindow // set only for a list or watch
-	isHold  bool
+	query   *query       // set only for a query
+
+	hasOwnLimit bool // a hold or query, which does not count toward frame.MaxAttachments
 }
 
 type attachments struct {
-	mu    sync.Mutex
-	byRef map[frame.Ref]*attachment
-	holds int
+	mu        sync.Mutex
+	byRef     map[frame.Ref]*attachment
+	uncounted int // those with hasOwnLimit
 }
 
 func (s *session) attach(f *frame.FromClient) error {
@@ -131,8 +133,8 @@ func (as *attachments) add(a *attachment) error {
 	case !a.greeted && len(as.byRef) > 0:
 		return usage("this connection already has a listener; to use several, start the connection with hello")
 	case as.byRef[a.key(a.ref)] != nil:
-		return usage("the ref %s belongs to another listener or subscription", a.ref)
-	case !a.isHold && len(as.byRef)-as.holds >= frame.MaxAttachments: // package mapset bounds the holds
+		return usage("the ref %s belongs to another listener, subscription, watch or query", a.ref)
+	case !a.hasOwnLimit && len(as.byRef)-as.uncounted >= frame.MaxAttachments:
 		return busy("this connection has %d listeners, subscriptions and watches; cancel one, or use patterns", frame.MaxAttachments)
 	}
 	if err := a.work.begin(); err != nil {
@@ -142,8 +144,8 @@ func (as *attachments) add(a *attachment) error {
 		as.byRef = make(map[frame.Ref]*attachment)
 	}
 	as.byRef[a.key(a.ref)] = a
-	if a.isHold {
-		as.holds++
+	if a.hasOwnLimit {
+		as.uncounted++
 	}
 	return nil
 }
@@ -152,8 +154,8 @@ func (as *attachments) remove(a *attachment) {
 	as.mu.Lock()
 	defer as.mu.Unlock()
 	delete(as.byRef, a.key(a.ref))
-	if a.isHold {
-		as.holds--
+	if a.hasOwnLimit {
+		as.uncounted--
 	}
 }
 
@@ -211,7 +213,7 @@ func (a *attachment) finish(err error) {
 	}
 	switch {
 	case isRefused:
-		last.Type = frame.TypeFault
+		last.Type, last.WindowFull = frame.TypeFault, errors.Is(err, errWindowFull)
 	case last.Error != nil && !a.greeted:
 		last.Type, last.Ref = frame.TypeFault, frame.Ref{}
 	}
@@ -331,9 +333,7 @@ func (s *session) answer(f *frame.FromClient) error {
 	case f.Answer.Delay > 0 && f.Answer.Verdict != api.NotNow, f.Answer.Delay > api.MaxDelay:
 		return usage("delay requires not_now, and can be at most 10 years")
 	case a == nil:
-		if watch := s.find(f.Ref); watch != nil && watch.entries != nil {
-			watch.entries.noteAnswer()
-		}
+		s.noteConsumed(f.Ref)
 		return nil
 	}
 	answer := f.Answer
@@ -352,6 +352,17 @@ func (s *session) answer(f *frame.FromClient) error {
 	}
 	answer.Reply = bytes.Clone(answer.Reply)
 	return s.Agent.Answer(s.ctx, id, f.Seq, answer)
+}
+
+// noteConsumed passes an answer to the flow control of a list, watch or query.
+func (s *session) noteConsumed(ref frame.Ref) {
+	switch a := s.find(ref); {
+	case a == nil:
+	case a.entries != nil:
+		a.entries.noteAnswer()
+	case a.query != nil:
+		a.query.noteAnswer()
+	}
 }
 
 // failAnswer fails the message whose answer was rejected, because the client will not answer again. It does nothing in
@@ -375,19 +386,27 @@ func (s *session) report(f *frame.FromClient) error {
 	return s.Agent.Report(s.ctx, id, *f.Report)
 }
 
-// drain closes a listener or subscription after the messages that it has accepted.
+// drain closes a listener or subscription after the messages that it has accepted, or a query after its running requests.
 func (s *session) drain(ref frame.Ref, how api.Answer) error {
 	if a, id := s.findAttached(ref); a != nil {
 		return s.Agent.Answer(s.ctx, id, api.SeqDrain, how)
 	}
-	if s.find(ref) != nil {
+	switch a := s.find(ref); {
+	case a == nil:
+	case a.query != nil:
+		a.query.stopStarting()
+	default:
 		return usage("drain is valid only after attached, and not for maps; use cancel to stop immediately")
 	}
 	return nil
 }
 
 func (s *session) cancelAttachment(ref frame.Ref) {
-	if a := s.find(ref); a != nil && a.ref == ref {
+	switch a := s.find(ref); {
+	case a == nil || a.ref != ref:
+	case a.query != nil:
+		a.cancel(errQueryCanceled)
+	default:
 		a.cancel(api.ErrListenerCancelled)
 	}
 }

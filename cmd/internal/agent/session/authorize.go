@@ -19,7 +19,7 @@ func (s *session) authorize(f *frame.FromClient) error {
 		return s.Rights.CheckWriteMap(f.Map.Name)
 	case frame.TypeMembers:
 		return s.Rights.CheckMembers()
-	case frame.TypeAudience:
+	case frame.TypeAudience, frame.TypeQuery:
 		return s.Rights.CheckQuery(f.Topic)
 	case frame.TypeJob:
 		return nil // Agent.Job checks the rights

@@ -34,6 +34,8 @@ type Config struct {
 	Bodies  Budget // budget for call bodies, shared among sessions; may be nil
 	Waits   Budget // budget for job waits, shared among sessions; each wait takes 1
 
+	Requests Budget // budget for the concurrent requests of queries
+
 	// Check validates and normalizes a message.
 	Check func(d *api.Delivery, timeout time.Duration) error
 	// Fault converts an error for the client. If isMessage is set, the fault needs an outcome. wording is

@@ -9,6 +9,7 @@
 //   - A publish, push or stored message joins a queue, called a lane, that preserves its order (lane.go, quiet.go).
 //   - A frame for a listener or subscription goes to its attachment (attachment.go).
 //   - A map operation joins that map's lane (maps.go). Lists, watches and holds become attachments (mapattach.go).
+//   - A query becomes an attachment that schedules a request to each of its nodes (query.go).
 //
 // All frames for the client go through one buffer (output.go), and all sessions share one [Memory] budget. A client
 // that stops answering pings receives no further messages (heartbeat.go).

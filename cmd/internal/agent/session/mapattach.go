@@ -31,8 +31,9 @@ func (s *session) attachMap(f *frame.FromClient) error {
 		return err
 	}
 	ctx, cancel := context.WithCancelCause(s.ctx)
-	a := &attachment{session: s, ref: f.Ref, cancel: cancel, isHold: f.Type == frame.TypeMapHold}
-	if !a.isHold {
+	isHold := f.Type == frame.TypeMapHold
+	a := &attachment{session: s, ref: f.Ref, cancel: cancel, hasOwnLimit: isHold}
+	if !isHold {
 		a.entries = &entryWindow{opened: make(chan struct{}, 1)}
 	}
 	if err := s.attachments.add(a); err != nil {
@@ -51,7 +52,7 @@ func (s *session) attachMap(f *frame.FromClient) error {
 		switch {
 		case err != nil:
 			end(err)
-		case a.isHold:
+		case isHold:
 			a.hold(ctx, u, state, end)
 		default:
 			a.announceMap(state)

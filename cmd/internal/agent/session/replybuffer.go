@@ -33,23 +33,29 @@ type parkedReply struct {
 	member string
 	body   []byte
 	fault  *api.Fault // if set, the request has failed, and body is the output of its command
+
+	query *query // set if the request is part of a query; member is then its node
+	seq   uint64
 }
 
 func (r parkedReply) append(b []byte) []byte {
-	if r.fault != nil {
-		return r.faultFrame(r.fault).AppendValue(b, r.body, r.to.raw)
+	if r.fault != nil || r.query != nil {
+		return r.frameWith(r.fault).AppendValue(b, r.body, r.to.raw)
 	}
 	return frame.AppendReply(b, r.ref, r.member, r.body, r.to.raw)
 }
 
 func (r parkedReply) pieces() frame.Pieces {
-	if r.fault != nil {
-		return r.faultFrame(r.fault).ValuePieces(r.body, r.to.raw)
+	if r.fault != nil || r.query != nil {
+		return r.frameWith(r.fault).ValuePieces(r.body, r.to.raw)
 	}
 	return frame.ReplyPieces(r.ref, r.member, r.body, r.to.raw)
 }
 
-func (r parkedReply) faultFrame(f *api.Fault) *frame.FromAgent {
+func (r parkedReply) frameWith(f *api.Fault) *frame.FromAgent {
+	if r.query != nil {
+		return &frame.FromAgent{Type: frame.TypeReply, Ref: r.ref, Node: r.member, Seq: r.seq, Error: f}
+	}
 	return &frame.FromAgent{Type: frame.TypeFault, Ref: r.ref, Node: r.member, Error: f}
 }
 
@@ -82,6 +88,9 @@ func (o *output) tryPark(r parkedReply) (loser *output) {
 	r.body = bytes.Clone(r.body)
 	o.parked = append(o.parked, r)
 	o.parkedBytes += len(r.body)
+	if r.query != nil {
+		r.query.parked.Add(1)
+	}
 	return nil
 }
 
@@ -118,6 +127,9 @@ func (o *output) popParkedLocked() parkedReply {
 	o.parked = o.parked[1:]
 	o.parkedBytes -= len(r.body)
 	o.replyBuffer.give(o, len(r.body), len(o.parked) == 0)
+	if r.query != nil {
+		r.query.parked.Done()
+	}
 	return r
 }
 
@@ -125,10 +137,10 @@ const unreadReason = "this connection has more unread data than the agent can bu
 
 func (r parkedReply) loss(reason string) *frame.FromAgent {
 	if r.fault != nil {
-		return r.faultFrame(r.fault.WithAdvice(api.Advise("%s (the command's output was dropped: %s)", r.fault.Advice, reason)))
+		return r.frameWith(r.fault.WithAdvice(api.Advise("%s (the command's output was dropped: %s)", r.fault.Advice, reason)))
 	}
 	why := api.NewFault(api.CodeBusy, api.Unknown, fmt.Sprintf("the request was handled and its reply dropped (%s): %s", api.Unknown, reason), nil)
-	return r.faultFrame(r.to.fault(why, true))
+	return r.frameWith(r.to.fault(why, true))
 }
 
 // take reserves size bytes for o. If they do not fit, it returns the output that has gone longest without reading.

@@ -46,6 +46,7 @@ type session struct {
 	upload upload
 
 	calls       calls
+	queries     calls // a separate window, because queries can run for long and must not block calls
 	lanes       lanes
 	jobs        jobs
 	attachments attachments
@@ -71,7 +72,7 @@ func Serve(ctx context.Context, conn Conn, cfg Config) {
 		cfg.Maps = new(mapset.Set)
 	}
 	s := &session{Config: cfg, ctx: ctx, conn: conn, out: newOutput(conn, cfg.Memory)}
-	s.calls.memory = newShare(cfg.Memory.bodies)
+	s.calls.memory, s.queries.memory = newShare(cfg.Memory.bodies), newShare(cfg.Memory.bodies)
 	if !cfg.IsLocal {
 		s.out.memory.free = 0 // charge every byte, because there may be thousands of remote sessions
 		cfg.Memory.remote.Add(1)
@@ -200,6 +201,8 @@ func (s *session) dispatch(f *frame.FromClient) error {
 		return s.listMembers(f)
 	case frame.TypeAudience:
 		return s.listAudience(f)
+	case frame.TypeQuery:
+		return s.startQuery(f)
 	case frame.TypeReport:
 		return s.report(f)
 	case frame.TypeDrain:
