@@ -6,6 +6,8 @@ import (
 	"errors"
 	"fmt"
 	"iter"
+	"strings"
+	"sync"
 	"time"
 
 	"github.com/parley-mesh/parley/internal/control/agentconn"
@@ -32,6 +34,9 @@ type Reply struct {
 // addressed, a name is unknown, or the query is invalid, the iterator yields a single error with an empty Reply.Node.
 // If the agent cannot determine all addressed nodes, there is an additional error whose Reply.Node is the target.
 //
+// The agent runs the query, so the query stops if the agent exits. The nodes that may have been asked then have an
+// unknown outcome, and the others fail with [ErrSkipped].
+//
 // The nodes are determined when the loop starts, and each loop over the iterator sends the requests again. Leaving
 // the loop cancels the running requests, but a handler that has started runs to completion. A deadline on ctx limits
 // the whole query; prefer [NodeTimeout], so that unresponsive nodes do not use up the time of the others.
@@ -46,24 +51,21 @@ func (c *Client) RequestAll(ctx context.Context, target, topic string, body []by
 		}
 		ctx, cancel := untilClosed(ctx, c.open)
 		defer cancel()
-		ctx, interrupt := context.WithCancelCause(ctx)
-		defer interrupt(nil)
-		audience, err := c.audience(ctx, q)
+		query, err := c.openQuery(ctx, q)
 		if err != nil {
 			yield(Reply{}, err)
 			return
 		}
-		request := func(nodeCtx context.Context, d api.Delivery) (api.Result, error) {
-			return c.requestNode(ctx, nodeCtx, d)
-		}
-		for r := range q.Run(ctx, audience, request) {
-			if !yield(Reply{Node: r.Node, Body: r.Body}, replyError(r)) {
-				return
-			}
-			if c.open.Err() != nil {
-				interrupt(ErrClosed) // untilClosed cancels asynchronously, possibly after the next request has started
-			}
-		}
+		// Receive on another goroutine, because the loop body may close the client, which waits for the query.
+		var receiving sync.WaitGroup
+		defer receiving.Wait()
+		defer cancel()
+		receiving.Go(func() {
+			defer c.calls.leave()
+			defer context.AfterFunc(c.accepting, query.Drain)()
+			query.Receive(ctx)
+		})
+		query.Report(ctx, func(r api.Reply) bool { return yield(Reply{Node: r.Node, Body: r.Body}, c.replyError(ctx, r)) })
 	}
 }
 
@@ -85,48 +87,36 @@ func (c *Client) newQuery(target, topic string, body []byte, opts []CallOption) 
 	return q, withGoAdvice(q.Check())
 }
 
-func (c *Client) audience(ctx context.Context, q api.Query) (a api.Audience, err error) {
-	ctx, cancel := context.WithTimeout(ctx, q.Timeout)
+// openQuery waits for the agent as any call does. If it succeeds, the caller must call c.calls.leave.
+func (c *Client) openQuery(ctx context.Context, q api.Query) (query *agentconn.Query, err error) {
+	connecting, cancel := context.WithTimeout(ctx, q.Timeout)
 	defer cancel()
-	err = c.call(ctx, api.NotDelivered, func(ctx context.Context, session *agentconn.SharedSession) (err error) {
-		a, err = session.Audience(ctx, q.SendOptions)
-		return err
-	})
-	return a, err
-}
-
-// requestNode makes one request of a query. ctx is queryCtx with the node's timeout. The error is an *Error.
-func (c *Client) requestNode(queryCtx, ctx context.Context, d api.Delivery) (r api.Result, err error) {
-	err = c.call(ctx, api.NotDelivered, func(ctx context.Context, session *agentconn.SharedSession) (err error) {
-		r, err = session.Deliver(ctx, &d)
-		if f, ok := errors.AsType[*api.Fault](err); ok && f.Code == api.CodeTimeout && isNearDeadline(ctx) && !isNearDeadline(queryCtx) {
-			return f.WithAdvice(nodeTimeoutAdvice) // the agent does not know that the request is part of a query
+	err = c.await(connecting, api.NotDelivered, func(context.Context, *agentconn.SharedSession) (err error) {
+		if !c.calls.enter() {
+			return api.NewFault(api.CodeCanceled, api.NotDelivered, "the client is closed", nil)
+		}
+		query, err = c.link.OpenQuery(ctx, q)
+		if err != nil {
+			c.calls.leave()
 		}
 		return err
 	})
-	if errors.Is(err, context.DeadlineExceeded) && isNearDeadline(queryCtx) {
-		<-queryCtx.Done() // the agent times out early; wait, so that no new request starts just before the deadline
-	}
-	return r, err
+	return query, err
 }
 
 var nodeTimeoutAdvice = api.Advise("increase client.NodeTimeout, or check that node with %s", api.Command("ping"))
 
-// isNearDeadline reports whether the deadline of ctx is so close that the agent has already given up.
-func isNearDeadline(ctx context.Context) bool {
-	deadline, ok := ctx.Deadline()
-	return ok && time.Until(deadline) <= reserve
-}
-
-func replyError(r api.Reply) error {
+func (c *Client) replyError(ctx context.Context, r api.Reply) error {
 	f := r.Fault
-	if f == nil {
+	switch {
+	case f == nil:
 		return nil
+	case r.IsSkipped():
+		return newError(f.Code, f.Outcome, f.Message, errors.Join(ErrSkipped, errors.Unwrap(c.callError(ctx, f))))
+	case strings.Contains(f.Advice, api.GoClient.Option(api.OptionTimeout)):
+		f = f.WithAdvice(nodeTimeoutAdvice) // the agent's advice is for a single request
 	}
-	if e, isFromRequest := errors.AsType[*Error](f); isFromRequest {
-		return e
-	}
-	return newError(f.Code, f.Outcome, f.In(api.GoClient).Message, f.Unwrap()) // the node was down or skipped
+	return c.callError(ctx, f)
 }
 
 // Parallel limits RequestAll to n concurrent requests, and therefore to n replies in memory. n must be from 1 to 1024.

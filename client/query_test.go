@@ -7,6 +7,7 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -152,22 +153,90 @@ func TestInterruptedQueryReportsEveryNode(t *testing.T) {
 	}
 }
 
-func TestQuerySurvivesAgentRestart(t *testing.T) {
-	stuck := newGate()
-	a, c, web := startFleet(t, echo, stuck.handle, echo)
-	a.flags = append(a.flags, "--join", web[0].Addr)
-	restarted := false
-	query := c.RequestAll(t.Context(), "@role=web", "t", nil, client.Parallel(2), client.Wait())
-	_, errs := collect(t, query, "web1 web2 web3", func() {
-		if !restarted {
-			testwait.Receive(t, "the second request runs", stuck.entered)
-			a.kill()
-			a.start()
-			restarted = true
-		}
+func TestQueryReportsEveryNodeIfTheAgentExits(t *testing.T) {
+	for name, exit := range map[string]func(*node){"killed": (*node).kill, "stopped": (*node).stop} {
+		t.Run(name, func(t *testing.T) {
+			stuck := newGate()
+			a, c, _ := startFleet(t, echo, stuck.handle, echo)
+			exitOnce := sync.OnceFunc(func() {
+				testwait.Receive(t, "the second request runs", stuck.entered)
+				exit(a)
+				testwait.For(t, "the client has lost its session", func() bool {
+					ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
+					defer cancel()
+					_, err := c.Members(ctx)
+					return err != nil && strings.Contains(err.Error(), "no agent responds")
+				})
+			})
+			_, errs := collect(t, c.RequestAll(t.Context(), "@role=web", "t", nil, client.Parallel(2)), "web1 web2 web3", exitOnce)
+			check(errs["web1"])
+			wantError(t, errs["web2"], client.ErrUnknownOutcome, client.ErrNoAgent)
+			wantError(t, errs["web3"], client.ErrNotDelivered, client.ErrSkipped)
+		})
+	}
+}
+
+func TestShutdownWaitsForTheSentRequestsOfAQuery(t *testing.T) {
+	slow := newGate()
+	_, c, _ := startFleet(t, echo, slow.handle, echo)
+	shutDownOnce := sync.OnceFunc(func() {
+		testwait.Receive(t, "the second request runs", slow.entered)
+		shutDown := inBackground(t, func() error { return c.Shutdown(t.Context()) })
+		testwait.For(t, "the client rejects calls", func() bool {
+			_, err := c.Members(t.Context())
+			return errors.Is(err, client.ErrClosed)
+		})
+		close(slow.opened)
+		check(shutDown())
 	})
-	wantError(t, errs["web2"], client.ErrUnknownOutcome)
-	check(errs["web3"])
+	_, errs := collect(t, c.RequestAll(t.Context(), "@role=web", "t", nil, client.Parallel(2)), "web1 web2 web3", shutDownOnce)
+	check(errs["web2"])
+	wantError(t, errs["web3"], client.ErrNotDelivered, client.ErrSkipped, client.ErrClosed)
+}
+
+// The bodies exceed the agent's window for queries, and the number of queries exceeds a session's streams.
+func TestManyConcurrentQueries(t *testing.T) {
+	_, c, _ := startFleet(t, echo, echo)
+	var queries sync.WaitGroup
+	for i := range 1000 {
+		body := []byte("x")
+		if i < 40 {
+			body = make([]byte, 1<<20)
+		}
+		queries.Go(func() {
+			for reply, err := range c.RequestAll(t.Context(), "@role=web", "t", body, client.Parallel(1)) {
+				if err != nil || len(reply.Body) != len(body) {
+					t.Errorf("%s: got %d bytes, %v; want %d bytes", reply.Node, len(reply.Body), err, len(body))
+				}
+			}
+		})
+	}
+	queries.Wait()
+}
+
+func TestQueryThatHasNotStartedIsSentAgain(t *testing.T) {
+	t.Parallel()
+	const (
+		current    = `"version":9,"node":"a"`
+		windowFull = `{"type":"fault","ref":%s,"window_full":true,"error":{"code":"busy","message":"full"}}`
+		attached   = `{"type":"attached","ref":%s,"seq":1,"parallel":1,"audience":{"nodes":["b"]}}`
+		replied    = `{"type":"reply","ref":%s,"node":"b","seq":2,"body":"ok"}`
+	)
+	c := fakeAgent(t, fakeSession{current, []string{crash}}, fakeSession{current, []string{windowFull, attached, replied}})
+	if bodies, errs := collect(t, c.RequestAll(t.Context(), "b", "t", nil), "b", nil); bodies["b"] != "ok" {
+		t.Errorf("got %q and %v, want ok", bodies, errs)
+	}
+}
+
+func TestQueryIsRefusedByAnOldAgent(t *testing.T) {
+	t.Parallel()
+	c := fakeAgent(t, fakeSession{nodeA, []string{`{"type":"fault","ref":%s,"error":{"code":"usage","message":"unknown type"}}`, handled}})
+	_, errs := collect(t, c.RequestAll(t.Context(), "b", "t", nil), "", nil)
+	wantError(t, errs[""], client.ErrNotDelivered)
+	if !strings.Contains(errs[""].Error(), "restart the agent") {
+		t.Errorf("got %v, want advice to restart the agent", errs[""])
+	}
+	check(c.Send(t.Context(), "b", "t", nil))
 }
 
 func TestInvalidQueries(t *testing.T) {

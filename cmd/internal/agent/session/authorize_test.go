@@ -105,6 +105,8 @@ func TestScopesAgainstEveryFrame(t *testing.T) {
 		{"members", `"ref":28`, []string{"members *", asker}},
 		{"audience", `"ref":30,"topic":"t"`, []string{asker}},
 		{"audience", `"ref":31,"topic":"u"`, nil},
+		{"query", `"ref":32,"topic":"t","to":"@none"`, []string{asker}},
+		{"query", `"ref":33,"topic":"u","to":"@none"`, nil},
 		{"job", `"ref":29,"id":"c/1"`, scopes}, // see TestScopesReachOnlyJobsOfTheirTopics
 		{"hello", `"ref":19`, scopes},
 		{"flush", `"ref":20`, scopes},
