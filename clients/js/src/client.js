@@ -5,13 +5,13 @@ import { NO_BYTES, Reply } from "./classes.js";
 import { Connection, DEFAULT_TIMEOUT } from "./connection.js";
 import { HANDLER, Listener, Subscription } from "./consumers.js";
 import { NOT_DELIVERED, ParleyError, UNKNOWN, atCaller, decodePublished } from "./errors.js";
-import { Fanout } from "./fanout.js";
 import { Job, withHandle } from "./job-handle.js";
 import { MapAccess } from "./map-access.js";
 import { SharedMap } from "./maps.js";
-import { fanoutPlan, graceOf, listenFields, outgoing, queryOptions, subscribeFields } from "./options.js";
+import { graceOf, listenFields, outgoing, queryOptions, requestAllMessage, subscribeFields } from "./options.js";
 import { query } from "./queries.js";
 import { Receiver } from "./receivers.js";
+import { requestAll } from "./request-all.js";
 import { Deferred, waitAtMost } from "./waiting.js";
 import { SERVER, closeServer } from "./web-server.js";
 
@@ -107,7 +107,7 @@ class Client {
 
   /** @type {PublicClient["requestAll"]} */
   requestAll(topic, body, options) {
-    return new Fanout(this.#connection, fanoutPlan(topic, body, options, this.#encode)).results();
+    return requestAll(this.#connection, requestAllMessage(topic, body, options, this.#encode));
   }
 
   /** @type {PublicClient["outbox"]} */

@@ -56,6 +56,8 @@ export class Connection {
   session;
   /** @type {Set<Attachment>} */
   attachments = new Set();
+  /** @type {Set<import("./request-all.js").Query>} */
+  queries = new Set(); // those of the current session
   node = "";
   sharedOutbox = "";
   isClosed = false;
@@ -226,6 +228,7 @@ export class Connection {
     this.session = undefined;
     this.#outage = `the connection to the agent closed: ${reason}`;
     for (const attachment of this.attachments) attachment.sessionEnded(session);
+    for (const query of this.queries) query.sessionEnded();
     this.#interrupted.resolve();
     this.#wakeAll();
   }
@@ -287,25 +290,13 @@ export class Connection {
   }
 
   /**
-   * Like withCapacity, for a call whose timeout has not started. The timeout limits only the wait for a session.
-   * @template T
-   * @param {Outgoing} message
-   * @param {(session: Session) => Promise<T>} write
-   * @returns {Promise<T>}
-   */
-  async withWindow(message, write) {
-    return await this.#waitForCapacity(message, Infinity, false, write, message.timeout);
-  }
-
-  /**
    * @template T
    * @param {Outgoing} message
    * @param {number} deadline
    * @param {boolean} quiet
    * @param {(session: Session, hasWaited: boolean) => T} write
-   * @param {number} [outageTimeout] With this, the only deadline is that long after each loss of the session.
    */
-  async #waitForCapacity({ fields, body, signal, hasOwnTimeout }, deadline, quiet, write, outageTimeout) {
+  async #waitForCapacity({ fields, body, signal, hasOwnTimeout }, deadline, quiet, write) {
     /** @type {(code: string, reason: string) => ParleyError} */
     const refusal = (code, reason) => failure(code, fields, NOT_DELIVERED, reason);
     if (this.isClosed) throw refusal("usage", "the client is closed");
@@ -319,10 +310,7 @@ export class Connection {
     const forgetSignal = signal && onAbort(signal, wake);
     try {
       while (true) {
-        // A result that has just arrived may be a failure, whose caller must be able to abort this message before it is written.
-        if (outageTimeout) await new Promise((resolve) => this.#platform.defer(() => resolve(undefined)));
         const session = this.session;
-        if (outageTimeout) deadline = session ? Infinity : Math.min(deadline, performance.now() + outageTimeout);
         const left = deadline - performance.now();
         if (this.isClosed) throw refusal("canceled", "the client was closed");
         if (signal?.aborted) throw refusal("canceled", "its signal was aborted");
@@ -380,9 +368,8 @@ export class Connection {
   /**
    * Makes a call and returns its result, retrying after a lost session if that is safe.
    * @param {Outgoing} message
-   * @param {Session} [admittedBy] The session that withWindow has just provided for the message.
    */
-  async call(message, admittedBy) {
+  async call(message) {
     const { fields, body, timeout, signal } = message;
     const deadline = performance.now() + timeout;
     let instance = ""; // the agent instance that received the latest attempt
@@ -408,7 +395,7 @@ export class Connection {
           if (key) this.#keys.track(key, scope, result);
           return result;
         };
-        return await (admittedBy && !isRepeat ? write(admittedBy, false) : this.withCapacity(message, deadline, false, write));
+        return await this.withCapacity(message, deadline, false, write);
       } catch (e) {
         if (e instanceof Lost) {
           if (e.written && !mayRepeat(fields, true)) throw failure(UNREACHABLE, fields, UNKNOWN, this.#outage);

@@ -14,7 +14,7 @@ export const UNREACHABLE = "agent_unreachable";
  * @returns {string}
  */
 export function describe({ type, node, topic, map, id, action, to }) {
-  if (type === "audience") return `request to ${to ?? "all nodes"}`;
+  if (type === "query") return `request to ${to ?? "all nodes"}`;
   if (type === "job") return `${action ?? "status"} of the job ${id}`;
   if (map !== undefined) return `${type.replace("map_", "")} in the map "${map}"`;
   return node ? `${type} to ${node}` : topic ? `${type} on ${topic}` : type;
@@ -30,7 +30,6 @@ export function describe({ type, node, topic, map, id, action, to }) {
 export function failure(code, fields, outcome, reason) {
   // An outcome would be mistaken for that of the job, which may still run.
   if (fields.type === "job") return new ParleyError(code, `${describe(fields)} failed: ${reason}`);
-  if (fields.type === "audience") outcome = NOT_DELIVERED; // this call precedes the requests of its query
   return new ParleyError(code, `${describe(fields)} failed (${outcome}): ${reason}`, outcome);
 }
 

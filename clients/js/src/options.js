@@ -18,7 +18,6 @@ const MESSAGE_OPTIONS = new Map(Object.entries({
   wait: FLAG, idempotent: FLAG, once: FLAG, force: FLAG, reliable: FLAG, alive: FLAG, acked: FLAG, keep: FLAG, require: FLAG,
 }));
 
-const DEFAULT_PARALLEL = 32;
 const MAX_PARALLEL = 1024;
 
 /** @type {import("./checks.js").Kind} */
@@ -33,7 +32,7 @@ const AUDIENCE = {
 };
 
 /** The fields of a message that requestAll passes on to each request. */
-const FANOUT_FIELDS = new Set(["topic", "headers", "ttl", "key", "wait", "idempotent"]);
+const QUERY_FIELDS = new Set(["type", "topic", "headers", "ttl", "key", "wait", "idempotent"]);
 
 /**
  * @param {Frame} fields its type, topic and perhaps node; the options are added
@@ -73,24 +72,23 @@ function addOption(fields, name, value) {
  * @param {unknown} body
  * @param {import("./api.js").RequestAllOptions | undefined} options
  * @param {import("./api.js").Encoder | undefined} encode
- * @returns {import("./fanout.js").Plan}
+ * @returns {import("./connection.js").Outgoing}
  */
-export function fanoutPlan(topic, body, options, encode) {
+export function requestAllMessage(topic, body, options, encode) {
   const method = "requestAll";
   const { to, parallel, failFast, alive, ...others } = optionsOf(method, options, NOT_DELIVERED);
   const message = outgoing({ type: method, topic }, body, others, encode);
-  delete message.fields.type;
-  const unknown = Object.keys(message.fields).find((name) => !FANOUT_FIELDS.has(name));
+  const unknown = Object.keys(message.fields).find((name) => !QUERY_FIELDS.has(name));
   if (unknown) throw new ParleyError("usage", `${method} has no option "${unknown}"`, NOT_DELIVERED);
   const target = [check(method, "to", to, AUDIENCE, NOT_DELIVERED)].flat().join(",");
-  return {
-    message,
+  Object.assign(message.fields, {
+    type: "query",
     to: target === "*" ? undefined : target,
-    parallel: check(method, "parallel", parallel ?? DEFAULT_PARALLEL, PARALLEL, NOT_DELIVERED),
-    keepsSlots: parallel !== undefined && parallel !== null,
+    parallel: parallel === undefined || parallel === null ? undefined : check(method, "parallel", parallel, PARALLEL, NOT_DELIVERED),
     alive: Boolean(check(method, "alive", alive, FLAG, NOT_DELIVERED)),
-    failFast: Boolean(check(method, "failFast", failFast, FLAG, NOT_DELIVERED)),
-  };
+    fail_fast: Boolean(check(method, "failFast", failFast, FLAG, NOT_DELIVERED)),
+  });
+  return message;
 }
 
 /**

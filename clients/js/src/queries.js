@@ -1,4 +1,4 @@
-// Calls that the local agent answers itself, about maps, jobs, members and query audiences.
+// Calls that the local agent answers itself, about maps, jobs and members.
 
 import { NO_BYTES } from "./classes.js";
 import { MIN_BACKOFF } from "./dialer.js";

@@ -76,6 +76,7 @@ export class Lost {
 
 /** A connection to the agent, from hello until it is lost. The windows bound its buffers. */
 export class Session {
+  version = 0;
   node = "";
   instance = "";
   sharedOutbox = "";
@@ -208,8 +209,8 @@ export class Session {
    * @param {boolean} quiet
    */
   hasCapacity(fields, size, quiet) {
-    if (isOutsideWindow(fields)) return true;
-    return size <= this.messageBytes && this.window.hasCapacity(this.window.lane(fields), size, quiet);
+    if (size > this.messageBytes) return false;
+    return isOutsideWindow(fields) || this.window.hasCapacity(this.window.lane(fields), size, quiet);
   }
 
   #sendHeartbeat() {
@@ -386,6 +387,7 @@ export class Session {
       this.end("it is too old", tooOld());
       return;
     }
+    this.version = version;
     this.node = node;
     this.instance = instance;
     this.sharedOutbox = shared_outbox;

@@ -15,8 +15,8 @@ const FLUSH_DELAY = 50; // time until quiet messages are flushed
 /** @type {(fields: Frame) => string} */
 export const laneKey = ({ type, node, map }) => map === undefined ? `${type} ${node ?? ""}` : `map ${map}`; // a map's frames keep their order
 
-/** @type {(fields: Frame) => boolean} A wait for a job can take days, so the agent has a separate limit for those. */
-export const isOutsideWindow = ({ type, wait }) => type === "job" && wait;
+/** @type {(fields: Frame) => boolean} Queries and waits for jobs can run for long, so the agent limits them separately. */
+export const isOutsideWindow = ({ type, wait }) => type === "query" || type === "job" && wait;
 
 /** The messages in flight of one kind to one node or group. */
 export class Lane {

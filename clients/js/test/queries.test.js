@@ -59,13 +59,6 @@ async function assertNotAsked(node, gate) {
   assert.deepEqual(gate.began.map((m) => m.text), ["later"]);
 }
 
-/** Switches to a client whose window fits only one body of 1 MiB. Filling the real window would take 16 agents. */
-async function shrinkWindow(t) {
-  const proxy = await startProxy(t, agents.a, (text) => text.replace(/"window_bytes":\d+/, `"window_bytes":${1.5 * MIB}`));
-  client = proxy.client;
-  return proxy;
-}
-
 /** Calls attempt with increasing timeouts until it returns true, because a busy machine may miss a short one. */
 async function withShortTimeout(attempt) {
   for (const short of [250, 1000, 4000, 16000]) {
@@ -176,11 +169,6 @@ describe("requestAll", { timeout }, () => {
     await assertNotAsked("d", d);
   });
 
-  it("skips requests that wait for the window with failFast", async (t) => {
-    await shrinkWindow(t);
-    assert.deepEqual(await summaries(query({ failFast: true }, BINARY)), [`b ${NO_LISTENER}`, `c ${SKIPPED}`, `d ${SKIPPED}`]);
-  });
-
   it("lets started handlers finish when the loop exits", async () => {
     await echo("b");
     const [c, d] = await gates("cd");
@@ -193,15 +181,14 @@ describe("requestAll", { timeout }, () => {
     assert.deepEqual(c.cancelled, []);
   });
 
-  it("rejects headers that leave no room for the query's ID", () => {
-    assert.throws(() => query({ headers: { h: "x".repeat(8180) } }), { code: "usage" });
+  it("rejects headers that leave no room for the query's ID", async () => {
+    await fails(collect(query({ headers: { h: "x".repeat(8180) } })), "usage", NOT_DELIVERED);
   });
 
-  it("reports every node after its signal aborts", async (t) => {
+  it("reports every node after its signal aborts", async () => {
     const [b] = await gates("b");
-    await shrinkWindow(t);
     const controller = new AbortController();
-    const results = summaries(query({ parallel: 2, signal: controller.signal }, BINARY));
+    const results = summaries(query({ parallel: 1, signal: controller.signal }));
     await until(() => b.began.length > 0);
     controller.abort();
     assert.deepEqual(await results, [`b canceled ${UNKNOWN}`, `c ${SKIPPED}`, `d ${SKIPPED}`]);
@@ -210,26 +197,42 @@ describe("requestAll", { timeout }, () => {
 
   it("reports every node if a reply cannot be decoded", async (t) => {
     await echo("bcd");
-    const proxy = await startProxy(t, agents.a, (text) => text.replace('"outcome":"handled"', () => {
+    const proxy = await startProxy(t, agents.a, (text) => text.replace('"type":"reply"', () => {
       proxy.forge = (same) => same;
       return "invalid";
     }));
     client = proxy.client;
-    assert.deepEqual(await summaries(query({ parallel: 1 })), [`b agent_unreachable ${UNKNOWN}`, "c ok", "d ok"]);
+    const lost = [`b agent_unreachable ${UNKNOWN}`, `c agent_unreachable ${NOT_DELIVERED}`, `d agent_unreachable ${NOT_DELIVERED}`];
+    assert.deepEqual(await summaries(query({ parallel: 1 })), lost);
   });
 
   it("sends more large bodies than the window holds", async () => {
     await echo("abcd");
-    for (const results of await Promise.all(range(8).map(() => collect(query({ to: "*" }, BINARY))))) {
+    for (const results of await Promise.all(range(20).map(() => collect(query({ to: "*" }, BINARY))))) {
       assert.deepEqual(results.filter(({ reply }) => reply && Buffer.compare(reply.body, BINARY) === 0).map(({ node }) => node).sort(), [..."abcd"]);
     }
   });
 
-  it("does not count the wait for the window toward the timeout", async (t) => {
-    await gates("b");
-    await echo("cd");
-    await shrinkWindow(t);
-    await withShortTimeout(async (short) => await answered(query({ timeout: short }, BINARY)) === "-cd");
+  it("runs more queries than the agent accepts concurrently", async () => {
+    await echo("bcd");
+    assert.deepEqual(new Set(await Promise.all(range(1100).map(() => answered(query({ parallel: 1 }))))), new Set(["bcd"]));
+  });
+
+  it("is refused by an agent of version 8, unlike other calls", async (t) => {
+    await echo("b");
+    ({ client } = await startProxy(t, agents.a, (text) => text.replace(/"version":\d+/, '"version":8')));
+    assert.match((await fails(collect(query()), "agent_too_old", NOT_DELIVERED)).message, /restart the agent/);
+    await client.request("b", topic, "ok", { timeout });
+  });
+
+  it("is sent again if the connection breaks before it has started", async (t) => {
+    await echo("bcd");
+    const proxy = await startProxy(t, agents.a, (text) => text.replace('"type":"attached"', () => {
+      proxy.forge = (same) => same;
+      return "invalid";
+    }));
+    client = proxy.client;
+    assert.equal(await answered(query({ parallel: 1 })), "bcd");
   });
 });
 
@@ -268,15 +271,10 @@ describe("requestAll under faults", { timeout }, () => {
     assert.deepEqual(await summaries(results), [`c agent_unreachable ${NOT_DELIVERED}`, `d agent_unreachable ${NOT_DELIVERED}`]);
   });
 
-  it("continues after the agent restarts", async () => {
-    const [b] = await gates("b");
-    await echo("cd");
-    const results = summaries(query({ parallel: 1, wait: true }));
-    await until(() => b.began.length > 0);
-    await agents.a.kill();
-    agents.a.flags = ["--join", agents.b.info.addr];
-    await agents.a.start();
-    b.open(); // b keeps the only slot until its handler has finished
-    assert.deepEqual(await results, [`b agent_unreachable ${UNKNOWN}`, "c ok", "d ok"]);
+  it("reports every node if the agent freezes", async () => {
+    const results = query({ parallel: 1, timeout: 3000 });
+    await results.next();
+    await agents.a.freeze();
+    assert.deepEqual(await summaries(results), [`c agent_unreachable ${UNKNOWN}`, `d agent_unreachable ${NOT_DELIVERED}`]);
   });
 });

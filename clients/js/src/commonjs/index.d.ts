@@ -274,7 +274,7 @@ export interface Client {
    * Sends a request to every node of `to`. Iterate over the result with "for await", which starts the query.
    * It yields exactly one result for each node: first the nodes that are known to be unreachable, then the requests as they finish,
    * and finally the nodes that were skipped. Only a failure of the whole query, such as an empty group, throws.
-   * Exiting the loop cancels the running requests.
+   * Exiting the loop cancels the running requests. The agent runs the query, so a lost connection fails the remaining nodes.
    */
   requestAll(topic: string, body: Body, options: RequestAllOptions): AsyncIterableIterator<NodeResult>;
   /** Stores a message in the agent's outbox. The agent delivers it when the receiver is available, and retries if the handler fails. */
