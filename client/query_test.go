@@ -214,16 +214,29 @@ func TestManyConcurrentQueries(t *testing.T) {
 	queries.Wait()
 }
 
+// Frames of a fake agent that supports queries.
+const (
+	currentA  = `"version":9,"node":"a"`
+	attachedB = `{"type":"attached","ref":%s,"seq":1,"parallel":1,"audience":{"nodes":["b"]}}`
+	replyOfB  = `{"type":"reply","ref":%s,"node":"b","seq":2,"body":"ok"}`
+)
+
 func TestQueryThatHasNotStartedIsSentAgain(t *testing.T) {
 	t.Parallel()
-	const (
-		current    = `"version":9,"node":"a"`
-		windowFull = `{"type":"fault","ref":%s,"window_full":true,"error":{"code":"busy","message":"full"}}`
-		attached   = `{"type":"attached","ref":%s,"seq":1,"parallel":1,"audience":{"nodes":["b"]}}`
-		replied    = `{"type":"reply","ref":%s,"node":"b","seq":2,"body":"ok"}`
-	)
-	c := fakeAgent(t, fakeSession{current, []string{crash}}, fakeSession{current, []string{windowFull, attached, replied}})
+	const windowFull = `{"type":"fault","ref":%s,"window_full":true,"error":{"code":"busy","message":"full"}}`
+	c := fakeAgent(t, fakeSession{currentA, []string{crash}}, fakeSession{currentA, []string{windowFull, attachedB, replyOfB}})
 	if bodies, errs := collect(t, c.RequestAll(t.Context(), "b", "t", nil), "b", nil); bodies["b"] != "ok" {
+		t.Errorf("got %q and %v, want ok", bodies, errs)
+	}
+}
+
+func TestSilentQueryContinuesWhileTheAgentResponds(t *testing.T) {
+	t.Parallel()
+	const silence, welcome = "\n", `{"type":"welcome","ref":%s}`
+	c := fakeAgent(t, fakeSession{currentA, []string{handled, attachedB, silence, welcome, replyOfB}})
+	check(c.Send(t.Context(), "b", "t", nil)) // connects, which could exceed the query's timeout
+	query := c.RequestAll(t.Context(), "b", "t", nil, client.NodeTimeout(time.Second))
+	if bodies, errs := collect(t, query, "b", nil); bodies["b"] != "ok" {
 		t.Errorf("got %q and %v, want ok", bodies, errs)
 	}
 }

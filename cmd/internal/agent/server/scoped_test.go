@@ -60,7 +60,7 @@ var routeReveals = map[string]reveals{
 
 var frameReveals = map[string]reveals{
 	"send": suggestions, "request": suggestions, "push": suggestions, "outbox": suggestions, "broadcast": suggestions,
-	"publish": suggestions, "audience": suggestions, "job": suggestions, "members": members,
+	"publish": suggestions, "audience": suggestions, "query": suggestions, "job": suggestions, "members": members,
 	"map_get": suggestions, "map_set": suggestions, "map_delete": suggestions, "map_list": suggestions,
 	"map_watch": suggestions, "map_hold": suggestions, "maps": suggestions,
 	"listen": nothing, "subscribe": nothing, "hello": nothing, "flush": nothing,

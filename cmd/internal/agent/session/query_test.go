@@ -142,7 +142,7 @@ func TestInvalidQueryFrames(t *testing.T) {
 	for fields, code := range map[string]api.Code{
 		`"to":"a"`:                api.CodeUsage,
 		`"ref":1,"to":""`:         api.CodeUsage,
-		`"ref":1,"topic":""`:      api.CodeUsage,
+		`"ref":1,"topic":"$t"`:    api.CodeUsage,
 		`"ref":1,"parallel":1025`: api.CodeUsage,
 		`"ref":1,"to":"@none"`:    api.CodeEmptyGroup,
 		`"ref":1,"to":"a,nobody"`: api.CodeUnknownNode,
