@@ -324,7 +324,7 @@ class Client {
 
   /**
    * @param {number} grace Time for the handlers to finish.
-   * @param {number} deadline After this, the flush continues only while the agent responds.
+   * @param {number} deadline After this, calls are canceled, and the flush continues only while the agent responds.
    */
   async #close(grace, deadline) {
     for (const [receiver, consumer] of this.#receivers) {
@@ -336,7 +336,9 @@ class Client {
     try {
       await this.drain({ grace });
       const confirmed = this.#confirmAll();
-      await waitAtMost(Promise.race([confirmed, this.#cancelled.promise]), Math.max(deadline - performance.now(), 0));
+      const finished = Promise.all([confirmed, this.#connection.finishCalls()]);
+      await waitAtMost(Promise.race([finished, this.#cancelled.promise]), Math.max(deadline - performance.now(), 0));
+      this.#connection.dropQueuedCalls();
       await this.#connection.waitWhileAnswering(confirmed);
     } finally {
       await this.#connection.close();

@@ -60,6 +60,7 @@ export class Connection {
   queries = new Set(); // those of the current session
   node = "";
   sharedOutbox = "";
+  isClosing = false; // new calls are rejected; remains set after close
   isClosed = false;
   /** @type {ParleyError | undefined} */
   thrownQuietFailure; // the latest
@@ -69,6 +70,7 @@ export class Connection {
   #onStatus;
   #takesAnyNode;
   #outage = "";
+  #sendsQueuedCalls = true;
   #keys = new UsedKeys();
   /** @type {Dialer | undefined} */
   #dialer;
@@ -102,6 +104,20 @@ export class Connection {
     this.#keeper = this.#keep();
   }
 
+  /** Rejects new calls, and waits for those that were sent or are queued for a connected agent. */
+  async finishCalls() {
+    this.isClosing = true;
+    this.#wakeAll();
+    const finishSent = () => Promise.all([this.session?.finishCalls(), ...[...this.queries].map((query) => query.drain())]);
+    await Promise.all([finishSent(), this.waitForQueues().then(finishSent)]);
+  }
+
+  /** Fails the calls that are still queued, but not the pushes and publishes. */
+  dropQueuedCalls() {
+    this.#sendsQueuedCalls = false;
+    this.#wakeAll();
+  }
+
   async close() {
     this.#end("the client was closed");
     await this.#keeper;
@@ -109,6 +125,7 @@ export class Connection {
 
   /** @param {string} reason */
   #end(reason) {
+    this.isClosing = true;
     this.isClosed = true;
     this.#forgetExit();
     this.session?.writeNow();
@@ -283,7 +300,7 @@ export class Connection {
    */
   withCapacity(message, deadline, quiet, write) {
     const isFirst = this.#queues.size === 0 || !this.#queues.has(laneKey(message.fields));
-    if (isFirst && this.session?.hasCapacity(message.fields, message.body.length, quiet) && !message.signal?.aborted) {
+    if (isFirst && !this.isClosing && this.session?.hasCapacity(message.fields, message.body.length, quiet) && !message.signal?.aborted) {
       return write(this.session, false);
     }
     return this.#waitForCapacity(message, deadline, quiet, write);
@@ -299,7 +316,7 @@ export class Connection {
   async #waitForCapacity({ fields, body, signal, hasOwnTimeout }, deadline, quiet, write) {
     /** @type {(code: string, reason: string) => ParleyError} */
     const refusal = (code, reason) => failure(code, fields, NOT_DELIVERED, reason);
-    if (this.isClosed) throw refusal("usage", "the client is closed");
+    if (this.isClosing) throw refusal("usage", "the client is closed");
     const waiter = new Waiter();
     const wake = () => waiter.woken.resolve();
     const key = laneKey(fields);
@@ -312,7 +329,7 @@ export class Connection {
       while (true) {
         const session = this.session;
         const left = deadline - performance.now();
-        if (this.isClosed) throw refusal("canceled", "the client was closed");
+        if (this.isClosing && !session || !quiet && !this.#sendsQueuedCalls) throw refusal("canceled", "the client was closed");
         if (signal?.aborted) throw refusal("canceled", "its signal was aborted");
         if (session && body.length > session.messageBytes) {
           throw refusal("too_large", `${body.length} bytes is too large; the limit is ${session.messageBytes}`);
@@ -410,7 +427,7 @@ export class Connection {
         } else {
           throw atCaller(e);
         }
-        if (this.isClosed && !maybeHandledBy) throw failure("canceled", fields, NOT_DELIVERED, "the client was closed");
+        if (this.isClosing && !maybeHandledBy) throw failure("canceled", fields, NOT_DELIVERED, "the client was closed");
       }
     }
   }

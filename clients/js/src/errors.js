@@ -1,6 +1,6 @@
 // Errors, and the log for errors that cannot be thrown to a caller.
 
-import { NOT_DELIVERED, ParleyError } from "./classes.js";
+import { ParleyError } from "./classes.js";
 
 export { HANDLER_FAILED, NOT_DELIVERED, Never, NotNow, ParleyError, UNKNOWN } from "./classes.js";
 

@@ -42,6 +42,6 @@ export async function query(connection, { fields, body, timeout, signal, isRepea
         await connection.pause(MIN_BACKOFF); // the agent is stopping, or the host of its shared outbox is down
       }
     }
-    if (connection.isClosed && fields.type === "job") throw failure("canceled", fields, UNKNOWN, "the client was closed");
+    if (connection.isClosing && fields.type === "job") throw failure("canceled", fields, UNKNOWN, "the client was closed");
   }
 }

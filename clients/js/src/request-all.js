@@ -52,6 +52,8 @@ export class Query {
   #replies = new Queue();
   /** @type {Deferred<void>} */
   #changed = new Deferred();
+  /** @type {Deferred<void>} */
+  #ended = new Deferred();
   /** @type {ReturnType<typeof setTimeout> | undefined} */
   #silenceTimer;
   /** @type {ReturnType<typeof setTimeout> | undefined} */
@@ -65,7 +67,8 @@ export class Query {
   constructor(connection, session, message) {
     const { fields, body, timeout, signal } = message;
     if (session.version < QUERY_VERSION) {
-      throw failure("agent_too_old", fields, NOT_DELIVERED, "the agent is too old to run this client's queries; upgrade Parley and restart the agent");
+      const reason = "the agent is too old to run this client's queries; upgrade Parley and restart the agent";
+      throw failure("agent_too_old", fields, NOT_DELIVERED, reason);
     }
     this.#connection = connection;
     this.#session = session;
@@ -87,7 +90,8 @@ export class Query {
       for (let reply = await this.#nextReply(); reply; reply = await this.#nextReply()) {
         const { node, body, error } = reply;
         missing.delete(node);
-        yield error ? { node, reply: undefined, error: decodeError(error, undefined, body) } : { node, reply: new Reply(node, body), error: undefined };
+        if (error) yield { node, reply: undefined, error: decodeError(error, undefined, body) };
+        else yield { node, reply: new Reply(node, body), error: undefined };
         if (this.#answer(reply.seq)) askable++;
       }
     } finally {
@@ -163,6 +167,7 @@ export class Query {
     this.#session.detach(this.#ref);
     this.#connection.queries.delete(this);
     this.#changed.resolve();
+    this.#ended.resolve();
   }
 
   // Callbacks from Connection and Session.
@@ -188,6 +193,12 @@ export class Query {
 
   onMessage() {
     throw new TypeError("a message for a query");
+  }
+
+  /** Skips the nodes that have not been asked yet, and waits for the running requests. */
+  drain() {
+    this.#stop("drain");
+    return this.#ended.promise;
   }
 
   sessionEnded() {

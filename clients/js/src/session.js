@@ -259,6 +259,15 @@ export class Session {
     return { ref, result: signal ? this.#cancelOnAbort(ref, fields, answer, signal) : answer.promise };
   }
 
+  /** Fails the waits for jobs, which may never finish, and waits until all other calls have an outcome. */
+  async finishCalls() {
+    const calls = [...this.#calls.values()];
+    for (const { fields, answer } of calls) {
+      if (isOutsideWindow(fields)) answer.reject(new Lost(true));
+    }
+    await Promise.allSettled(calls.map(({ answer }) => answer.promise));
+  }
+
   /**
    * @param {number} ref
    * @param {Frame} fields

@@ -213,6 +213,17 @@ describe("requestAll", { timeout }, () => {
     }
   });
 
+  it("finishes its running requests when the client closes", async () => {
+    const [b] = await gates("b");
+    const results = summaries(query({ parallel: 1 }));
+    await until(() => b.began.length > 0);
+    const closed = client.close();
+    await until(() => client.members({ timeout }).then(() => false, () => true));
+    b.open();
+    await closed;
+    assert.deepEqual(await results, ["b ok", `c ${SKIPPED}`, `d ${SKIPPED}`]);
+  });
+
   it("runs more queries than the agent accepts concurrently", async () => {
     await echo("bcd");
     assert.deepEqual(new Set(await Promise.all(range(1100).map(() => answered(query({ parallel: 1 }))))), new Set(["bcd"]));

@@ -26,7 +26,9 @@ var behaviors = []struct {
 	{"agent crash", crashUnderLoad},
 	{"agent crash during a job", func(s *scenario) { runningJobSurvives(s, s.killAgent) }},
 	{"shutdown during a handler", shutdownFinishesHandlers},
-	{"shutdown during a call", shutdownSettlesCalls},
+	{"shutdown during a call", shutdownFinishesCalls},
+	{"shutdown during a query", shutdownFinishesQueries},
+	{"shutdown without an agent", shutdownFailsUnsentCalls},
 	{"policy denial", policyDenial},
 	{"query target", queryNeedsTarget},
 	{"burst", burstIsBounded},
@@ -145,18 +147,42 @@ func shutdownFinishesHandlers(s *scenario) {
 	s.expect(worker.call(message("store", "work", "too late")), notDelivered)
 }
 
-// The Go client's Shutdown waits for a call that was sent. The other clients differ: their close is documented to
-// cancel the call, so its outcome is unknown and its handler is canceled.
-func shutdownSettlesCalls(s *scenario) {
+// A graceful shutdown waits for a call that was sent, and does not cancel its handler.
+func shutdownFinishesCalls(s *scenario) {
 	caller, worker := startHeldRequest(s)
+	expectShutdownAfter(s, "held request", caller, worker)
+}
+
+// A graceful shutdown also waits for the running requests of a query.
+func shutdownFinishesQueries(s *scenario) {
+	s.startAgent()
+	caller, worker := s.startDriver(), s.startDriver()
+	worker.listen("work")
+	caller.give(order{Do: "query", To: "*", Topic: "work", Name: "held query"})
+	worker.await("started", "held query")
+	expectShutdownAfter(s, "held query", caller, worker)
+}
+
+func expectShutdownAfter(s *scenario, held string, caller, worker *driver) {
 	caller.beginShutdown()
-	if s.language == goLanguage {
-		time.Sleep(window)
-		worker.give(order{Do: "release", Name: "held request"})
-		s.expect(caller.await("result", "held request"), succeeded)
-	} else {
-		s.expect(caller.await("result", "held request"), unknown)
-		worker.await("canceled", "held request")
+	time.Sleep(window)
+	if caller.count("closed", "") > 0 {
+		s.Error("the client has closed while its call was running")
+	}
+	worker.give(order{Do: "release", Name: held})
+	s.expect(caller.await("result", held), succeeded)
+	caller.await("closed", "")
+}
+
+// A graceful shutdown does not wait for an absent agent.
+func shutdownFailsUnsentCalls(s *scenario) {
+	caller, _ := startHeldRequest(s)
+	s.killAgent()
+	s.expect(caller.await("result", "held request"), unknown)
+	caller.give(message("request", "work", "unsent"))
+	caller.beginShutdown()
+	if text := s.expect(caller.await("result", "unsent"), notDelivered); !strings.Contains(text, "closed") {
+		s.Errorf("the error does not say that the client is closed: %s", text)
 	}
 	caller.await("closed", "")
 }

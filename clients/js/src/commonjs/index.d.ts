@@ -330,7 +330,9 @@ export interface Client {
   /** Gracefully stops all listeners and subscriptions, and waits for them. Watches stop, but held keys remain until `close`. */
   drain(options?: StopOptions): Promise<void>;
   /**
-   * Drains the handlers, flushes, and disconnects. Calls in flight and subscriptions without a handler are canceled.
+   * Drains the handlers, flushes, waits for the calls that were sent or are queued for a connected agent, and disconnects.
+   * A query finishes its running requests and skips its other nodes. Subscriptions without a handler are canceled.
+   * Waits for jobs, calls that wait for an absent agent, and later calls fail.
    * If `onError` is not set, this rejects with the same errors as `flush`.
    */
   close(options?: StopOptions): Promise<void>;
@@ -357,7 +359,7 @@ export interface WebServer {
 }
 
 export interface StopOptions {
-  /** The time in milliseconds after which handlers are canceled and an unresponsive agent is abandoned. By default there is no limit. */
+  /** The time in milliseconds after which handlers and calls are canceled, and an unresponsive agent is abandoned. By default there is no limit. */
   grace?: number;
 }
 
