@@ -78,8 +78,10 @@ func testDenials(t *testing.T, program string) {
 	want("send to an excluded member", web.Send(ctx, "@reserved", "open", nil), client.ErrEmptyGroup)
 	_, err := web.Request(ctx, "store", "open", nil)
 	want("request", err, client.ErrNotDelivered)
-	_, err = firstOf(web.RequestAll(ctx, "@workers", "open", nil))
-	want("query", err, client.ErrNotDelivered)
+	if program == "" { // the released agent cannot run the client's queries
+		_, err = firstOf(web.RequestAll(ctx, "@workers", "open", nil))
+		want("query", err, client.ErrNotDelivered)
+	}
 
 	receipt, _ := web.Broadcast(ctx, "closed", nil)
 	want("broadcast", receipt.Failed["store"], client.ErrNotDelivered)

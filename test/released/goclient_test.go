@@ -108,6 +108,7 @@ func TestGoClientWithReleasedAgents(t *testing.T) {
 	_, err = c.Subscribe(t.Context(), "news.*", func(context.Context, client.Message) error { return nil }, onLagged)
 	check(t, err)
 	useGoClient(t, c)
+	expectQueryRefusal(t, c)
 	useJobOptions(t, c)
 	useFailingCommand(t, c, old)
 
@@ -118,6 +119,7 @@ func TestGoClientWithReleasedAgents(t *testing.T) {
 	testwait.Receive(t, "the first listener resumes", gaps)
 	testwait.Receive(t, "the second listener resumes", gaps)
 	useGoClient(t, c)
+	useQueries(t, c)
 	check(t, c.Shutdown(t.Context()))
 }
 
@@ -140,16 +142,6 @@ func useGoClient(t *testing.T, c *client.Client) {
 	}
 	reply, err := c.Request(ctx, "@g", "t", []byte("x"), client.Header("h", "y"), client.Wait())
 	expect("request", string(reply) == "xy", err)
-	for _, group := range []string{"@g", client.AllNodes} {
-		var replies []string
-		for reply, err := range c.RequestAll(ctx, group, "t", []byte("x")) {
-			check(t, err)
-			replies = append(replies, reply.Node+": "+string(reply.Body))
-		}
-		expect("query to "+group, strings.Join(replies, ",") == "a: x", nil)
-	}
-	_, err = firstOf(c.RequestAll(ctx, "@nobody", "t", nil))
-	expect("query to nobody", errors.Is(err, client.ErrEmptyGroup) && !strings.Contains(err.Error(), "--"), err)
 	check(t, c.Push(ctx, "a", "t", nil))
 	err = c.Send(ctx, "a", "t", []byte("bad"))
 	expect("failing send", errors.Is(err, client.ErrHandlerFailed), err)

@@ -3,9 +3,11 @@
 package released
 
 import (
+	"errors"
 	"strings"
 	"testing"
 
+	"github.com/parley-mesh/parley/client"
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
@@ -40,5 +42,27 @@ func TestQueriesWithAReleasedNode(t *testing.T) {
 		failed := m.Start(program, "request", "--agent", agent, "--timeout", "1m", "--topic", "t", "today", "bad")
 		failed.End(7)
 		contains(t, failed.Err(), "HANDLER FAILED", "why (exit status 3)")
+	}
+}
+
+// expectQueryRefusal checks the query of a client whose agent is the released one.
+func expectQueryRefusal(t *testing.T, c *client.Client) {
+	_, err := firstOf(c.RequestAll(t.Context(), "@g", "t", nil))
+	if !errors.Is(err, client.ErrNotDelivered) || !strings.Contains(err.Error(), "restart the agent") {
+		t.Errorf("query through the released agent: got %v, want a refusal that advises a restart", err)
+	}
+}
+
+// useQueries needs a listener on the node "a" that echoes the topic "t" in the group @g.
+func useQueries(t *testing.T, c *client.Client) {
+	for _, target := range []string{"@g", client.AllNodes} {
+		reply, err := firstOf(c.RequestAll(t.Context(), target, "t", []byte("x")))
+		if err != nil || reply.Node != "a" || string(reply.Body) != "x" {
+			t.Errorf("query to %s: got %+v, %v; want x from a", target, reply, err)
+		}
+	}
+	_, err := firstOf(c.RequestAll(t.Context(), "@nobody", "t", nil))
+	if !errors.Is(err, client.ErrEmptyGroup) || strings.Contains(err.Error(), "--") {
+		t.Errorf("query to nobody: got %v, want ErrEmptyGroup without a flag in its advice", err)
 	}
 }
