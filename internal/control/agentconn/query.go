@@ -113,7 +113,7 @@ func (q *Query) Drain() { q.stream.Send(&frame.FromClient{Type: frame.TypeDrain}
 func (q *Query) Report(ctx context.Context, yield func(api.Reply) bool) {
 	askable := 0 // the number of nodes that the agent may have asked
 	grant := func(seq uint64, slots int) {
-		if seq != 0 && ctx.Err() == nil && q.broken.Load() == nil && !q.stream.session.hasEnded() {
+		if seq != 0 && ctx.Err() == nil && q.broken.Load() == nil && !q.stream.session.HasEnded() {
 			q.stream.Send(&frame.FromClient{Type: frame.TypeAnswer, Seq: seq})
 			askable += slots
 		}

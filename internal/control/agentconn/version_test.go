@@ -67,7 +67,7 @@ func TestOldAgentIsRefusedBeforeAnyRequest(t *testing.T) {
 		}
 		_, errs["message"] = c.Deliver(ctx, api.Delivery{Kind: api.KindSend, Node: "n", Body: []byte("x")})
 		_, errs["stream"] = c.OpenEvents(ctx)
-		_, errs["pipeline"] = c.OpenPipeline(ctx, testwait.Limit)
+		_, errs["lines"] = c.AwaitSession(ctx, testwait.Limit)
 		_, _, errs["upgrade"] = c.Upgrade(ctx, api.PathDial, nil, api.UpgradeBytes)
 		for _, err := range c.Receiver().Listen(ctx, api.ListenOptions{}) {
 			errs["listener"] = err

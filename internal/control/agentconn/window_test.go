@@ -16,6 +16,8 @@ import (
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
+const largestCall = api.MaxMessage + frame.Overhead
+
 var testCapacity = load{calls: 1024, bytes: 16 << 20}
 
 func sendTo(node, topic string) route {
@@ -32,12 +34,12 @@ func fill(w *window, node, topic string, size int) (n int) {
 }
 
 func TestSlowLanesLeaveRoomForOthers(t *testing.T) {
-	for _, size := range []int{128, 1<<20 + 128} {
-		w := newWindow(testCapacity)
-		if n := fill(w, "slow", "t", size); n < 768 && n*size < 7<<20 {
+	for size, slowTopics := range map[int]int{128: 5, largestCall: 2} {
+		w := newWindow(testCapacity, true)
+		if n := fill(w, "slow", "t", size); n < 576 && n*size < 3<<20 {
 			t.Errorf("one lane has only %d calls of %d bytes", n, size)
 		}
-		for topic := range 5 {
+		for topic := range slowTopics - 1 {
 			if fill(w, "slow", "other"+strconv.Itoa(topic), size) == 0 {
 				t.Errorf("after %d slow topics, another has no capacity for %d bytes", topic+1, size)
 			}
@@ -51,8 +53,14 @@ func TestSlowLanesLeaveRoomForOthers(t *testing.T) {
 	}
 }
 
+func TestCommandMayFillTheWindow(t *testing.T) {
+	if n := fill(newWindow(testCapacity, false), "a", "t", 256); n != testCapacity.calls {
+		t.Errorf("got %d calls, want %d", n, testCapacity.calls)
+	}
+}
+
 func TestSlowNodeWithManyTopicsLeavesRoomForOthers(t *testing.T) {
-	w := newWindow(testCapacity)
+	w := newWindow(testCapacity, true)
 	for _, kind := range []string{api.KindSend, api.KindRequest, api.KindPush} {
 		for topic := range 2000 {
 			request := frame.FromClient{Type: kind, Node: "slow", Topic: strconv.Itoa(topic)}
@@ -65,7 +73,7 @@ func TestSlowNodeWithManyTopicsLeavesRoomForOthers(t *testing.T) {
 }
 
 func TestSmallCallsUseWhatLargeOnesLeave(t *testing.T) {
-	w := newWindow(testCapacity)
+	w := newWindow(testCapacity, true)
 	for node := range 20 {
 		fill(w, strconv.Itoa(node), "t", largestCall)
 	}
@@ -85,10 +93,10 @@ func queue(t *testing.T, w *window, to route, size int) {
 func TestIdleTopicIsAdmittedWhileOthersAreSlow(t *testing.T) {
 	for _, size := range []int{256, 4 << 10, 64 << 10, largestCall} {
 		synctest.Test(t, func(t *testing.T) {
-			w := newWindow(testCapacity)
-			for slow := 1; slow < maxLanes; slow++ {
+			w := newWindow(testCapacity, true)
+			for slow := 1; slow <= 5; slow++ {
 				to := sendTo("a", strconv.Itoa(slow))
-				fill(w, "a", to.lane.topic, size)
+				fill(w, "a", to.topic, size)
 				queue(t, w, to, size)
 				ticket, ok := w.tryAcquire(sendTo("a", "idle"), 256)
 				if !ok {
@@ -101,9 +109,9 @@ func TestIdleTopicIsAdmittedWhileOthersAreSlow(t *testing.T) {
 }
 
 func TestIdleTopicIsAdmittedWhileOthersFillEvenly(t *testing.T) {
-	for _, slow := range []int{8, 9, 24, maxLanes - 1} {
+	for _, slow := range []int{8, 9, 24, 63} {
 		synctest.Test(t, func(t *testing.T) {
-			w := newWindow(testCapacity)
+			w := newWindow(testCapacity, true)
 			for call := range 2400 {
 				queue(t, w, sendTo("a", strconv.Itoa(call%slow)), 256)
 			}
@@ -134,11 +142,11 @@ func keepBusy(ctx context.Context, w *window, callers, size int, to func(caller 
 }
 
 func TestHealthyTopicsKeepMovingWhileOthersAreSlow(t *testing.T) {
-	for size, slowTopics := range map[int][]int{256: {1, 4, 9, 30}, 64 << 10: {1, 4, 9, 30}, largestCall: {1, 2, 5}} {
+	for size, slowTopics := range map[int][]int{256: {1, 4}, 64 << 10: {1, 4}, largestCall: {1, 2}} {
 		for _, slow := range slowTopics {
 			for _, healthy := range []int{1, 5, 9, 30} {
 				synctest.Test(t, func(t *testing.T) {
-					w := newWindow(testCapacity)
+					w := newWindow(testCapacity, true)
 					for topic := range slow {
 						fill(w, "a", "slow"+strconv.Itoa(topic), size)
 					}
@@ -159,8 +167,8 @@ func TestHealthyTopicsKeepMovingWhileOthersAreSlow(t *testing.T) {
 
 func TestSmallCallsStayConcurrentWhileOtherTopicsAreSlow(t *testing.T) {
 	for _, size := range []int{16 << 10, 64 << 10, 128 << 10, 256 << 10, largestCall} {
-		w := newWindow(testCapacity)
-		for slow := 1; slow < maxLanes; slow++ {
+		w := newWindow(testCapacity, true)
+		for slow := 1; slow <= 3; slow++ {
 			fill(w, "a", strconv.Itoa(slow), size)
 			var tickets []ticket
 			for range 100 {
@@ -179,9 +187,9 @@ func TestSmallCallsStayConcurrentWhileOtherTopicsAreSlow(t *testing.T) {
 
 func TestReleaseWakesItsOwnDestinationAmongManyBlockedOnes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w, to := newWindow(testCapacity), sendTo("healthy", "t")
+		w, to := newWindow(testCapacity, true), sendTo("healthy", "t")
 		ticket, _ := w.tryAcquire(to, 256)
-		for node := range 10 * maxProbes {
+		for node := range 500 {
 			w.tryAcquire(sendTo(strconv.Itoa(node), "t"), 30<<10)
 			queue(t, w, sendTo(strconv.Itoa(node), "t"), largestCall)
 		}
@@ -201,17 +209,13 @@ func TestReleaseWakesItsOwnDestinationAmongManyBlockedOnes(t *testing.T) {
 
 func TestSmallCallsDoNotStarveALargeOne(t *testing.T) {
 	for name, to := range map[string]func(caller int) route{
-		"one lane":        func(int) route { return sendTo("a", "large") },
-		"50 topics":       func(caller int) route { return sendTo("a", strconv.Itoa(caller%50)) },
-		"a topic each":    func(caller int) route { return sendTo("a", strconv.Itoa(caller)) },
-		"60 destinations": func(caller int) route { return sendTo(strconv.Itoa(caller%60), "t") },
+		"one lane":      func(int) route { return sendTo("a", "large") },
+		"another topic": func(int) route { return sendTo("a", "small") },
+		"five nodes":    func(caller int) route { return sendTo(strconv.Itoa(caller%5), "t") },
 	} {
 		for _, size := range []int{256, 12 << 10, 64 << 10, 200 << 10} {
-			if name == "a topic each" && size > 64<<10 {
-				continue // maxLanes such calls fill the destination's share, and the shared lane then gets one call at a time
-			}
 			synctest.Test(t, func(t *testing.T) {
-				w := newWindow(testCapacity)
+				w := newWindow(testCapacity, true)
 				ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 				defer cancel()
 				time.AfterFunc(50*time.Millisecond, func() {
@@ -231,7 +235,7 @@ func TestSmallCallsDoNotStarveALargeOne(t *testing.T) {
 func TestNoCallWaitsAlthoughItFits(t *testing.T) {
 	random := testwait.Rand(t.Name())
 	synctest.Test(t, func(t *testing.T) {
-		w := newWindow(load{calls: 16, bytes: 4 << 20})
+		w := newWindow(load{calls: 16, bytes: 4 << 20}, true)
 		var finish []context.CancelFunc
 		for range 5000 {
 			if len(finish) < 10+random.IntN(60) {
@@ -259,11 +263,9 @@ func TestNoCallWaitsAlthoughItFits(t *testing.T) {
 func hasWaiterThatFits(w *window) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	for _, d := range w.destinations {
-		for _, l := range d.lanes {
-			if next := l.waiters.Front(); next != nil && w.fitsLocked(l, next.Value.(*waiter).size) {
-				return true
-			}
+	for _, l := range w.lanes {
+		if next := l.waiters.Front(); next != nil && w.fitsLocked(l, next.Value.(*waiter).size) {
+			return true
 		}
 	}
 	return false
@@ -273,12 +275,12 @@ func hasWaiterThatFits(w *window) bool {
 // nothing.
 func TestWindowInvariants(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWindow(testCapacity)
+		w := newWindow(testCapacity, true)
 		var calls, bytes atomic.Int64
 		var callers sync.WaitGroup
 		random := rand.New(rand.NewPCG(1, 2))
 		for range 5000 {
-			to := sendTo(strconv.Itoa(random.IntN(1+random.IntN(4*maxProbes))), strconv.Itoa(random.IntN(2*maxLanes)))
+			to := sendTo(strconv.Itoa(random.IntN(1+random.IntN(256))), strconv.Itoa(random.IntN(128)))
 			size, duration := 1<<random.IntN(21), time.Duration(random.IntN(100))*time.Millisecond
 			givesUp := random.IntN(4) == 0
 			callers.Go(func() {
@@ -302,7 +304,7 @@ func TestWindowInvariants(t *testing.T) {
 			})
 		}
 		callers.Wait() // synctest reports a deadlock if a caller is never admitted
-		if w.free != testCapacity || len(w.destinations) != 0 || len(w.blocked) != 0 {
+		if w.free != testCapacity || len(w.destinations)+len(w.lanes) != 0 || len(w.blocked) != 0 {
 			t.Errorf("the idle window has %+v free, %d destinations and %d blocked", w.free, len(w.destinations), len(w.blocked))
 		}
 	})

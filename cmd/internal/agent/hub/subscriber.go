@@ -125,6 +125,9 @@ func (h *Hub) newSubscriber(ctx context.Context, opts api.ListenOptions) (s *sub
 		pubsub.Group(s.group), pubsub.Parallel(parallel), friend.Of(h.pubsub).AlsoMatch(opts.Topics[1:]),
 		pubsub.OnLagged(func(n int) { s.notifyLagged(h.draining, n) }),
 	}
+	if opts.IsRemote { // a token that may only read must not be able to throttle the publishers
+		options = append(options, friend.Of(h.pubsub).Untrusted())
+	}
 	if isStream(opts) {
 		handle, options = s.handleStreamed, append(options, s.streamOptions(h.pubsub)...)
 	}

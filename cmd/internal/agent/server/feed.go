@@ -109,7 +109,7 @@ func (g *HTTPServer) acquireFeed(id, pattern string) *feed {
 	records := make(chan api.ListenerEvent)
 	g.calls.Go(func() {
 		defer close(records)
-		for rec, err := range g.agent.Subscribe(ctx, api.ListenOptions{Topics: []string{pattern}}) {
+		for rec, err := range g.agent.Subscribe(ctx, api.ListenOptions{Topics: []string{pattern}, IsRemote: true}) {
 			f.err = err
 			if err != nil {
 				return

@@ -69,7 +69,7 @@ func (s *session) attach(f *frame.FromClient) error {
 		opts.Timeout = cmp.Or(opts.Timeout, s.HandlerTimeout)
 	}
 	if !s.IsLocal {
-		opts.ReturnTime = reconnectTimeout
+		opts.IsRemote, opts.ReturnTime = true, reconnectTimeout
 	}
 	if opts.Answer {
 		s.holder.hasJobs.Store(true)
