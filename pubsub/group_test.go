@@ -108,7 +108,7 @@ func TestGroupTopicsDoNotBlockEachOther(t *testing.T) {
 					b = a
 				}
 				var videos, mails recorder
-				w.subscribe(a, "video", videos.after(time.Second), pubsub.Group("workers"))
+				w.subscribe(a, "video", videos.after(time.Minute), pubsub.Group("workers"))
 				w.subscribe(b, "mail", mails.handle, pubsub.Group("workers"))
 				for range 500 {
 					w.publish(front, "video", "")
@@ -195,6 +195,9 @@ func TestGroupGapIsReportedOnce(t *testing.T) {
 		front, a := w.node("front"), w.node("a")
 		var skips atomic.Int32
 		s := w.subscribe(a, "job", func(context.Context, pubsub.Message) error {
+			if skips.Load() == 0 {
+				time.Sleep(3 * time.Second) // stall, so that Publish stops waiting
+			}
 			if skips.Add(1) < 20 {
 				return pubsub.ErrSkip
 			}

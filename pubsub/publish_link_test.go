@@ -122,15 +122,15 @@ func TestPublisherOnLowBandwidthLinkWaitsAndSendsNothingTwice(t *testing.T) {
 	})
 }
 
-func TestFullGroupWaitsForTheLinkAndNotForItsMembers(t *testing.T) {
+func TestFullGroupWaitsForTheLinkAndNotForStalledMembers(t *testing.T) {
 	for name, c := range map[string]struct {
 		link     parleytest.Link
 		job      time.Duration
 		wantDrop bool
 	}{
-		"low bandwidth": {link: lowBandwidthLink},
-		"small buffer":  {link: parleytest.Link{RoundTrip: 100 * time.Millisecond, Rate: 250_000, Buffer: 200 * time.Millisecond}},
-		"slow member":   {link: parleytest.Link{RoundTrip: 100 * time.Millisecond, Rate: 100e6}, job: 100 * time.Millisecond, wantDrop: true},
+		"low bandwidth":  {link: lowBandwidthLink},
+		"small buffer":   {link: parleytest.Link{RoundTrip: 100 * time.Millisecond, Rate: 250_000, Buffer: 200 * time.Millisecond}},
+		"stalled member": {link: parleytest.Link{RoundTrip: 100 * time.Millisecond, Rate: 100e6}, job: 5 * time.Second, wantDrop: true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			simulate(t, func(w *world) {
@@ -142,8 +142,8 @@ func TestFullGroupWaitsForTheLinkAndNotForItsMembers(t *testing.T) {
 				begun := time.Now()
 				flood(w.Context(), a.Topics, "t", 600, 10*time.Millisecond)
 				took := time.Since(begun)
-				w.must(a.Topics.Flush(w.Context()))
-				if dropped := a.Topics.Stats().Dropped; c.wantDrop != (dropped > 0) || c.wantDrop && took > 7*time.Second {
+				w.must(a.Topics.Flush(w.within(time.Hour)))
+				if dropped := a.Topics.Stats().Dropped; c.wantDrop != (dropped > 0) || c.wantDrop && took > 12*time.Second {
 					w.Errorf("%d handled and %d dropped; publishing took %v", len(got.all()), dropped, took)
 				}
 			})

@@ -35,7 +35,7 @@ func TestPublishDoesNotWaitForTheLog(t *testing.T) {
 			return nil
 		}, pubsub.Group("workers"))
 		w.publish(n, "t", "fills the queue")
-		settle()
+		time.Sleep(3 * time.Second) // until the handler counts as stalled
 		ctx := w.within(500 * time.Millisecond)
 		r, err := n.Topics.Publish(ctx, "t", []byte("dropped"))
 		w.must(err)

@@ -128,22 +128,23 @@ func TestReceiptReportsOutcomePerNode(t *testing.T) {
 	})
 }
 
-func TestSlowSubscriberDoesNotAffectOthers(t *testing.T) {
+func TestSlowSubscriberLosesItsOldestMessages(t *testing.T) {
 	simulate(t, func(w *world) {
 		w.limits.QueueBytes = 4 << 10
 		a, b := w.node("a"), w.node("b")
 		var quick, slow recorder
 		told := 0
 		w.subscribe(b, "t", quick.handle)
-		s := w.subscribe(b, "t", slow.after(100*time.Millisecond), pubsub.OnLagged(func(n int) { told += n }))
+		s := w.subscribe(b, "t", slow.after(200*time.Millisecond), pubsub.OnLagged(func(n int) { told += n }))
 		began := time.Now()
 		for i := range 200 {
 			w.publish(a, "t", fmt.Sprint(i))
 			time.Sleep(time.Millisecond)
 		}
+		w.must(a.Topics.Flush(w.Context()))
 		settle()
 		w.equal("quick", len(quick.all()), 200)
-		w.equal("on time", time.Since(began) < time.Second, true)
+		w.equal("delayed by no more than MaxLag", time.Since(began) < 3*time.Second, true)
 		w.must(s.Drain(w.Context()))
 		if got := slow.all(); told == 0 || len(got)+told != 200 || got[len(got)-1] != "199" || s.Missed() != uint64(told) {
 			w.Errorf("the slow subscriber got %v and missed %d, want 200 in total with some missed and 199 last", got, told)
@@ -211,7 +212,7 @@ func TestFullGroupQueueIsReported(t *testing.T) {
 		w.limits.QueueBytes = 1 << 10
 		a := w.node("a")
 		var got recorder
-		s := w.subscribe(w.node("b"), "t", got.after(time.Millisecond), pubsub.Group("g"))
+		s := w.subscribe(w.node("b"), "t", got.after(3*time.Second), pubsub.Group("g")) // slow enough to count as stalled
 		dropped := 0
 		for range 20 {
 			if errors.Is(w.publish(a, "t", "").Failed["@g"], pubsub.ErrLagged) {

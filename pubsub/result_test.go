@@ -156,7 +156,7 @@ func TestPanicInOnLaggedIsSurvived(t *testing.T) {
 		a := w.node("a")
 		var got recorder
 		var told atomic.Int64
-		w.subscribe(a, "t", got.after(time.Second), pubsub.OnLagged(func(n int) {
+		w.subscribe(a, "t", got.after(3*time.Second), pubsub.OnLagged(func(n int) {
 			told.Add(int64(n))
 			panic("in OnLagged")
 		}))

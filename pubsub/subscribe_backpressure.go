@@ -32,7 +32,7 @@ type pacing struct {
 }
 
 // awaitRoomLocked waits until no subscription holds c back. It releases x.mu while it waits.
-func (x *subscriber) awaitRoomLocked(ctx context.Context, f *feed, c *peerCall) error {
+func (x *subscriber) awaitRoomLocked(ctx context.Context, f *feed, c *peerCall, arrived time.Time) error {
 	size := 0
 	for _, r := range c.runs {
 		size += r.maxCost()
@@ -40,7 +40,7 @@ func (x *subscriber) awaitRoomLocked(ctx context.Context, f *feed, c *peerCall) 
 	if x.memory.Held()+size <= x.cfg.QueueBytes { // no queue can be full
 		return nil
 	}
-	for end := time.Now().Add(maxHold); ; {
+	for end := arrived.Add(maxHold); ; {
 		dequeued := x.dequeued.Next()
 		if c.Number <= f.latest || !x.isHeldLocked(c, size) {
 			return nil
