@@ -11,9 +11,12 @@ import (
 // window limits the calls that a session has in flight, by count and by bytes. Further calls wait in a FIFO lane for
 // their destination and topic.
 //
-// It applies one rule twice: nobody may hold more bytes than remain free, or more than usedPerFree times the calls. For a
-// destination, "free" refers to the window. For a lane, it refers to what its destination may still take. A slow node
-// therefore leaves room for other nodes, and a slow topic for the other topics of its node.
+// Nobody may hold more bytes than remain free, or more than usedPerFree times the calls. For a destination, "free" refers
+// to the window. For a lane, it refers to what its destination may still take. A slow node therefore leaves room for other
+// nodes, and a slow topic for the other topics of its node.
+//
+// An idle lane may take its destination further, up to idleUsedPerFree times what is free. Otherwise a handler that calls
+// another topic of its own node could wait behind the calls that are waiting for that handler.
 type window struct {
 	isShared bool // the rule applies; otherwise one lane may fill the window
 
@@ -24,7 +27,10 @@ type window struct {
 	blocked      map[*destination]struct{} // destinations with waiting calls
 }
 
-const usedPerFree = 3
+const (
+	usedPerFree     = 3
+	idleUsedPerFree = 5
+)
 
 type load struct{ calls, bytes int }
 
@@ -75,22 +81,18 @@ func newWindow(capacity load, isShared bool) *window {
 	}
 }
 
-// roomLocked returns what d can still take.
-func (w *window) roomLocked(d *destination) load {
-	if !w.isShared {
-		return w.free
-	}
-	calls := (usedPerFree*w.free.calls - d.held.calls + usedPerFree) / (usedPerFree + 1) // rounded up
-	return load{calls, (w.free.bytes - d.held.bytes) / 2}
-}
-
 func (w *window) fitsLocked(l *lane, size int) bool {
-	var held load
-	if w.isShared {
-		held = l.held
+	held, free := l.destination.held, w.free
+	switch {
+	case free.calls == 0 || size > free.bytes:
+		return false
+	case !w.isShared:
+		return true
+	case l.held.calls == 0:
+		return held.calls/idleUsedPerFree < free.calls && (held.bytes+size)/idleUsedPerFree <= free.bytes-size
 	}
-	room := w.roomLocked(l.destination)
-	return held.calls < usedPerFree*room.calls && held.bytes+size <= room.bytes
+	room := load{(usedPerFree*free.calls - held.calls) / (usedPerFree + 1), (free.bytes - held.bytes) / 2}
+	return l.held.calls < usedPerFree*room.calls && l.held.bytes+size <= room.bytes
 }
 
 func (w *window) tryAcquire(to route, size int) (ticket, bool) {
@@ -150,7 +152,7 @@ func (t *ticket) release() {
 			break
 		}
 		for l := range d.blocked {
-			if w.roomLocked(d).calls <= 0 {
+			if w.isShared && d.held.calls/idleUsedPerFree >= w.free.calls { // no lane of d fits
 				break
 			}
 			w.wakeLocked(l)

@@ -34,9 +34,9 @@ func fill(w *window, node, topic string, size int) (n int) {
 }
 
 func TestSlowLanesLeaveRoomForOthers(t *testing.T) {
-	for size, slowTopics := range map[int]int{128: 5, largestCall: 2} {
+	for size, slowTopics := range map[int]int{128: 6, largestCall: 6} {
 		w := newWindow(testCapacity, true)
-		if n := fill(w, "slow", "t", size); n < 576 && n*size < 3<<20 {
+		if n := fill(w, "slow", "t", size); n < 570 && n*size < 3<<20 {
 			t.Errorf("one lane has only %d calls of %d bytes", n, size)
 		}
 		for topic := range slowTopics - 1 {
@@ -67,7 +67,7 @@ func TestSlowNodeWithManyTopicsLeavesRoomForOthers(t *testing.T) {
 			w.tryAcquire(routeOf(&request), largestCall)
 		}
 	}
-	if first, second := fill(w, "a", "t", largestCall), fill(w, "b", "t", largestCall); first < 2 || second == 0 {
+	if first, second := fill(w, "a", "t", largestCall), fill(w, "b", "t", largestCall); first == 0 || second == 0 {
 		t.Errorf("two other nodes have capacity for %d and %d large calls", first, second)
 	}
 }
@@ -94,7 +94,7 @@ func TestIdleTopicIsAdmittedWhileOthersAreSlow(t *testing.T) {
 	for _, size := range []int{256, 4 << 10, 64 << 10, largestCall} {
 		synctest.Test(t, func(t *testing.T) {
 			w := newWindow(testCapacity, true)
-			for slow := 1; slow <= 5; slow++ {
+			for slow := 1; slow <= 9 || slow <= 63 && size < largestCall; slow++ {
 				to := sendTo("a", strconv.Itoa(slow))
 				fill(w, "a", to.topic, size)
 				queue(t, w, to, size)
@@ -142,7 +142,7 @@ func keepBusy(ctx context.Context, w *window, callers, size int, to func(caller 
 }
 
 func TestHealthyTopicsKeepMovingWhileOthersAreSlow(t *testing.T) {
-	for size, slowTopics := range map[int][]int{256: {1, 4}, 64 << 10: {1, 4}, largestCall: {1, 2}} {
+	for size, slowTopics := range map[int][]int{256: {1, 4, 9, 30}, 64 << 10: {1, 4, 9, 30}, largestCall: {1, 2, 5}} {
 		for _, slow := range slowTopics {
 			for _, healthy := range []int{1, 5, 9, 30} {
 				synctest.Test(t, func(t *testing.T) {
@@ -209,9 +209,9 @@ func TestReleaseWakesItsOwnDestinationAmongManyBlockedOnes(t *testing.T) {
 
 func TestSmallCallsDoNotStarveALargeOne(t *testing.T) {
 	for name, to := range map[string]func(caller int) route{
-		"one lane":      func(int) route { return sendTo("a", "large") },
-		"another topic": func(int) route { return sendTo("a", "small") },
-		"five nodes":    func(caller int) route { return sendTo(strconv.Itoa(caller%5), "t") },
+		"one lane":        func(int) route { return sendTo("a", "large") },
+		"50 topics":       func(caller int) route { return sendTo("a", strconv.Itoa(caller%50)) },
+		"20 destinations": func(caller int) route { return sendTo(strconv.Itoa(caller%20), "t") },
 	} {
 		for _, size := range []int{256, 12 << 10, 64 << 10, 200 << 10} {
 			synctest.Test(t, func(t *testing.T) {
