@@ -4,6 +4,7 @@ import (
 	"encoding/json/jsontext"
 	"encoding/json/v2"
 	"errors"
+	"fmt"
 	"reflect"
 	"slices"
 	"strings"
@@ -37,9 +38,11 @@ func reject(line []byte, f *FromClient, why error) (size int64, err error) {
 	if given.Size != nil && given.Size.Kind() != 'n' && (*bodySize)(&size).UnmarshalJSON(given.Size) != nil {
 		return noSize, BrokenError{usage("the frame is invalid: size is %.40s, not a number of bytes", given.Size)}
 	}
+	if given.Ref != nil && f.Ref.UnmarshalJSON(given.Ref) != nil {
+		why = usage("the frame is invalid: ref must be %s", string(errRef)) // explains why the fault has no ref
+	}
 	// A field that cannot be read stays zero, because why is the fault to report.
 	_ = json.Unmarshal(given.Type, &f.Type, lenient)
-	_ = json.Unmarshal(given.Ref, &f.Ref, lenient)
 	_ = json.Unmarshal(given.Seq, &f.Seq)
 	_ = json.Unmarshal(given.Acked, &f.Acked)
 	_ = json.Unmarshal(given.Error, &f.Answer.Err, lenient)
@@ -54,17 +57,13 @@ func unknownType(kind string) error {
 // explain rewords an error of package json, which refers to Go types, for the author of a client.
 func explain(kind string, err error) error {
 	if syntax, ok := errors.AsType[*jsontext.SyntacticError](err); ok { // reject reports all but a duplicate name
-		return usage("the frame is invalid: %.40q is given twice", syntax.JSONPointer.LastToken())
+		return api.NewFault(api.CodeUsage, "", fmt.Sprintf("the frame is invalid: %.40q is given twice", syntax.JSONPointer.LastToken()), syntax.Err)
 	}
 	invalid, ok := errors.AsType[*json.SemanticError](err)
-	if !ok {
+	if !ok || invalid.JSONPointer == "" {
 		return asUsage(err)
 	}
-	path := slices.Collect(invalid.JSONPointer.Tokens())
-	if len(path) == 0 {
-		return asUsage(err)
-	}
-	name := path[0]
+	name := slices.Collect(invalid.JSONPointer.Tokens())[0]
 	if fault, ok := errors.AsType[*api.Fault](err); ok {
 		return fault
 	}

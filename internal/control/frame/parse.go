@@ -56,9 +56,12 @@ func (p *clientParser) parse(line []byte, f *FromClient) (size int64, err error)
 		*f = p.f
 		return int64(p.size), nil
 	}
-	p.cache.reset()
-	*p = clientParser{cache: p.cache, size: noSize}
-	if err = p.decode(line); err != nil {
+	err = p.decode(line)
+	if errors.Is(err, jsontext.ErrDuplicateName) {
+		line = withoutDuplicates(line)
+		err = p.decode(line)
+	}
+	if err != nil {
 		size, err = reject(line, f, err)
 	} else {
 		*f, size = p.f, int64(p.size)
@@ -72,7 +75,19 @@ func (p *clientParser) parse(line []byte, f *FromClient) (size int64, err error)
 	return size, err
 }
 
+// withoutDuplicates keeps only the last of the fields that have the same name. It returns an invalid line unchanged.
+func withoutDuplicates(line []byte) []byte {
+	var fields map[string]jsontext.Value
+	if json.Unmarshal(line, &fields, lenient, jsontext.AllowDuplicateNames(true)) != nil {
+		return line
+	}
+	unique, _ := json.Marshal(fields, lenient, jsontext.AllowDuplicateNames(true), json.Deterministic(true)) // all values are valid
+	return unique
+}
+
 func (p *clientParser) decode(line []byte) error {
+	p.cache.reset()
+	*p = clientParser{cache: p.cache, size: noSize}
 	if !utf8.Valid(line) {
 		return BrokenError{usage("the frame is not UTF-8; put binary data into body_base64, or send it raw with size")}
 	}

@@ -43,6 +43,7 @@ func (r *Ref) UnmarshalJSON(data []byte) error {
 	var n number
 	var s text
 	switch {
+	case string(data) == "null":
 	case data[0] != '"' && n.UnmarshalJSON(data) == nil && n <= maxRefNumber:
 		*r = NumberRef(uint64(n))
 	case s.UnmarshalJSON(data) == nil && len(s) <= maxRefText:
