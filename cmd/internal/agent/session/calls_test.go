@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/control/frame"
@@ -192,12 +193,27 @@ func TestFrameBeyondALimitFailsAlone(t *testing.T) {
 	for _, p := range []*peer{a.connect(), a.connectWebsocket()} {
 		p.send(`{"type":"listen","topics":[%s"t"],"ref":1}`, strings.Repeat(`"t",`, 600))
 		listening := p.expectFault(api.CodeUsage, "")
-		p.send(`{"type":"push","node":"a","body":%q}`, strings.Repeat("x", 2*api.MaxMessage))
+		p.send(`{"type":"push","node":"a","body":%q}`, strings.Repeat("x", api.MaxMessage+1))
 		pushing := p.expectFault(api.CodeTooLarge, api.NotDelivered)
 		if listening.Ref != frame.NumberRef(1) || pushing.Number != 1 {
 			t.Errorf("got faults %+v and %+v, want ref 1 and number 1", listening, pushing)
 		}
 		p.sync()
+	}
+}
+
+func TestOversizedLineGetsAFaultBeforeTheSessionCloses(t *testing.T) {
+	t.Parallel()
+	a := startAgent(t, "a")
+	for _, p := range []*peer{a.connect(), a.connectWebsocket()} {
+		p.conn.SetWriteDeadline(time.Now().Add(testwait.Limit))
+		_, _ = p.conn.Write(bytes.Repeat([]byte("x"), 4*frame.MaxLine)) // the agent may close before the write finishes
+		if f := p.expectFault(api.CodeTooLarge, ""); !strings.Contains(f.Error.Message, "line is longer") {
+			t.Errorf("got %q, want the line limit", f.Error.Message)
+		}
+		if f, err := p.read(); err == nil {
+			t.Errorf("got %+v, want the session closed", f)
+		}
 	}
 }
 

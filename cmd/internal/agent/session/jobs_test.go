@@ -60,7 +60,7 @@ func TestWhichAnswerIsAResult(t *testing.T) {
 		"reply without results in hello": {hello, `,"body":"9"`, api.StateDone, true},
 		"unusable":                       {resultsHello, `,"no_result":true`, api.StateDone, false},
 		"large reply":                    {resultsHello, `,"body":"` + strings.Repeat("x", api.MaxMessage+1) + `"`, api.StateDone, false},
-		"large error":                    {resultsHello, `,"error":"` + strings.Repeat("x", frame.MaxLine) + `"`, api.StateFailed, false},
+		"large error":                    {resultsHello, `,"error":"` + strings.Repeat("x", api.MaxMessage) + `"`, api.StateFailed, false},
 		"delay alone":                    {resultsHello, `,"delay":"1h"`, api.StateFailed, false},
 	} {
 		t.Run(name, func(t *testing.T) {
