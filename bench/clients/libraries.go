@@ -3,7 +3,6 @@ package main
 import (
 	"context"
 	"fmt"
-	"log"
 	"os"
 	"time"
 
@@ -21,6 +20,8 @@ type library interface {
 
 	subscribe(onBody func([]byte))
 	publish(body []byte) // returns when the agent or server has confirmed the message
+	publishAsync(body []byte)
+	flush() // returns when the agent or server has confirmed all messages
 
 	listen(onBody func([]byte))
 	push(body []byte)      // returns when the agent or server has confirmed the message
@@ -37,7 +38,8 @@ var newsTopic = fmt.Sprint("news", os.Getpid())
 
 func connect(protocol, addr string) library {
 	if protocol == "nats" {
-		return natsLibrary{rig.Must(nats.Connect(addr))}
+		ignore := func(*nats.Conn, *nats.Subscription, error) {} // runPublisher counts what a slow consumer loses
+		return natsLibrary{rig.Must(nats.Connect(addr, nats.ErrorHandler(ignore)))}
 	}
 	return parleyLibrary{rig.Must(client.New(client.Config{Socket: addr, Timeout: callTimeout}))}
 }
@@ -62,21 +64,25 @@ func (p parleyLibrary) subscribe(onBody func([]byte)) {
 		onBody(m.Body)
 		return nil
 	}
-	onLagged := client.OnLagged(func(missed int) { log.Fatalf("the subscriber has missed %d messages", missed) })
-	rig.Must(p.client.Subscribe(context.Background(), newsTopic, handle, onLagged))
+	rig.Must(p.client.Subscribe(context.Background(), newsTopic, handle))
 }
 
 func (p parleyLibrary) publish(body []byte) {
 	rig.Must(p.client.Publish(context.Background(), newsTopic, body))
 }
 
+func (p parleyLibrary) publishAsync(body []byte) {
+	rig.Check(p.client.PublishAsync(context.Background(), newsTopic, body))
+}
+
+func (p parleyLibrary) flush() { rig.Check(p.client.Flush(context.Background())) }
+
 func (p parleyLibrary) listen(onBody func([]byte)) {
 	handle := func(_ context.Context, m client.Message) ([]byte, error) {
 		onBody(m.Body)
 		return nil, nil
 	}
-	onLagged := client.OnLagged(func(missed int) { log.Fatalf("the listener has missed %d messages", missed) })
-	rig.Must(p.client.Listen(context.Background(), newsTopic, handle, client.Slots(serviceSlots), onLagged))
+	rig.Must(p.client.Listen(context.Background(), newsTopic, handle, client.Slots(serviceSlots)))
 }
 
 func (p parleyLibrary) push(body []byte) {
@@ -119,9 +125,13 @@ func (n natsLibrary) subscribe(onBody func([]byte)) {
 }
 
 func (n natsLibrary) publish(body []byte) {
-	rig.Check(n.conn.Publish(newsTopic, body))
-	rig.Check(n.conn.Flush())
+	n.publishAsync(body)
+	n.flush()
 }
+
+func (n natsLibrary) publishAsync(body []byte) { rig.Check(n.conn.Publish(newsTopic, body)) }
+
+func (n natsLibrary) flush() { rig.Check(n.conn.Flush()) }
 
 func (n natsLibrary) listen(onBody func([]byte)) { n.subscribe(onBody) }
 

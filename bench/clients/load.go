@@ -17,7 +17,8 @@ import (
 	"github.com/parley-mesh/parley/bench/internal/rig"
 )
 
-// The roles of the Go client program. load.py has the same ones, with the same arguments.
+// The roles of the Go client program. load.py has the same ones, with the same arguments. A role that
+// measures prints the number of all its messages, its figure, and the number of messages that were lost.
 
 // runService answers each request with its body, until SIGTERM. Arguments: protocol, address.
 func runService(args []string) {
@@ -42,44 +43,73 @@ func runCaller(args []string) {
 			request()
 			times = append(times, float64(time.Since(begun))/1e3)
 		})
-		fmt.Println(warm+count, times.Median())
+		fmt.Println(warm+count, times.Median(), 0)
 		return
 	}
 	begun := time.Now()
 	count := repeat(callers, span, request)
-	fmt.Println(warm+count, float64(count)/time.Since(begun).Seconds())
+	fmt.Println(warm+count, float64(count)/time.Since(begun).Seconds(), 0)
 }
 
-// runPublisher counts the messages that arrive. kind is "publish", "push" or "broadcast".
-// Arguments: protocol, the publisher's address, the subscriber's, size, seconds.
+// runPublisher sends as fast as the library allows, and rates the messages that arrive. kind is "loop", "publish",
+// "push" or "broadcast". Arguments: protocol, the publisher's address, the subscriber's, size, seconds, option.
 func runPublisher(kind string, args []string) {
 	publisher, subscriber, body, span := connect(args[0], args[1]), connect(args[0], args[2]), bodyOf(args[3]), secondsOf(args[4])
-	inFlight := make(chan struct{}, min(8192, 2<<20/len(body))) // few enough that neither system drops a message
-	var arriving sync.WaitGroup
-	receive, send := subscriber.subscribe, publisher.publish
+	bodies := [][]byte{body}
+	if args[5] == varyingSizes {
+		bodies = bodiesAround(body)
+	}
+	receive, send, callers := subscriber.subscribe, publisher.publish, manyCallers
 	switch kind {
+	case "loop":
+		send, callers = publisher.publishAsync, 1
+		bodies = slices.Repeat(bodies, max(1, 64/len(bodies))) // so that reading the clock does not slow the loop
 	case "push":
 		receive, send = subscriber.listen, publisher.push
 	case "broadcast":
 		receive, send = subscriber.listen, publisher.broadcast
 	}
+	var arrived atomic.Int64
+	longest := slices.MaxFunc(bodies, func(a, b []byte) int { return len(a) - len(b) })
 	receive(func(got []byte) {
-		expectBody(got, body)
-		<-inFlight
-		arriving.Done()
+		if args[5] == varyingSizes {
+			expectBody(got, longest[:min(len(got), len(longest))])
+		} else {
+			expectBody(got, body)
+		}
+		arrived.Add(1)
 	})
-	flood := func() int64 {
-		defer arriving.Wait()
-		return repeat(manyCallers, span, func() {
-			inFlight <- struct{}{}
-			arriving.Add(1)
-			send(body)
+	var sent int64
+	flood := func() (rate float64) {
+		begun, before := time.Now(), arrived.Load()
+		count := int64(len(bodies)) * repeat(callers, span, func() {
+			for _, body := range bodies {
+				send(body)
+			}
 		})
+		publisher.flush()
+		sent += count
+		last := awaitArrivals(&arrived, before+count)
+		return float64(arrived.Load()-before) / last.Sub(begun).Seconds()
 	}
-	warm := flood()
-	begun := time.Now()
-	count := flood()
-	fmt.Println(warm+count, float64(count)/time.Since(begun).Seconds())
+	flood()
+	rate := flood()
+	fmt.Println(sent, rate, sent-arrived.Load())
+}
+
+// lossTimeout is the silence after which the messages that have not arrived count as lost.
+const lossTimeout = 2 * time.Second
+
+// awaitArrivals waits until arrived reaches want or stops growing, and returns when it last grew.
+func awaitArrivals(arrived *atomic.Int64, want int64) (last time.Time) {
+	last = time.Now()
+	for seen := arrived.Load(); seen < want && time.Since(last) < lossTimeout; {
+		time.Sleep(time.Millisecond)
+		if n := arrived.Load(); n > seen {
+			seen, last = n, time.Now()
+		}
+	}
+	return last
 }
 
 // repeat makes each of the callers call f until span has passed, and at least once. It returns the number of calls.
@@ -109,6 +139,15 @@ func expectBody(got, want []byte) {
 func bodyOf(size string) []byte {
 	const piece = `{"item":"green tea","count":12},`
 	return slices.Repeat([]byte(piece), rig.Must(strconv.Atoi(size))/len(piece))
+}
+
+// bodiesAround returns 64 bodies from half the size of body to one and a half times, in an irregular order.
+func bodiesAround(body []byte) (bodies [][]byte) {
+	long := slices.Repeat(body, 2)
+	for i := range 64 {
+		bodies = append(bodies, long[:len(body)/2+len(body)*(i*37%64)/64])
+	}
+	return bodies
 }
 
 func secondsOf(text string) time.Duration { return rig.Must(time.ParseDuration(text + "s")) }

@@ -10,11 +10,13 @@ import statistics
 import sys
 import time
 from collections.abc import Awaitable, Callable
+from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from operator import attrgetter
 from typing import Any
 
 import parley
+import parley.blocking
 
 NODE, GROUP, TOPIC = "b", "@echo", "echo"
 NEWS = f"news{os.getpid()}"  # the topic of one-way messages
@@ -138,8 +140,32 @@ async def request(protocol: str, address: str, receiver: str, size: str, seconds
 
     warm, _ = await measure()
     count, figure = await measure()
-    print(warm + count, figure)
+    print(warm + count, figure, 0)
     await caller.client.close()
+
+
+def request_from_threads(address: str, receiver: str, size: str, seconds: str, threads: str) -> None:
+    """Make requests from threads that share a blocking client. Print their number and their rate."""
+    body = PIECE * (int(size) // len(PIECE))
+    with parley.blocking.connect(socket=address) as client, ThreadPoolExecutor(int(threads)) as pool:
+        client.request(receiver, TOPIC, wait=True, timeout=60)
+
+        def call(end: float) -> int:
+            count = 0
+            while time.perf_counter() < end or not count:
+                if client.request(receiver, TOPIC, body).body != body:
+                    sys.exit("a wrong reply")
+                count += 1
+            return count
+
+        def measure() -> tuple[int, float]:
+            begun = time.perf_counter()
+            count = sum(pool.map(call, [begun + float(seconds)] * int(threads)))
+            return count, count / (time.perf_counter() - begun)
+
+        warm, _ = measure()
+        count, rate = measure()
+    print(warm + count, rate, 0)
 
 
 async def send_one_way(role: str, protocol: str, address: str, other_address: str, size: str, seconds: str, option: str) -> None:
@@ -176,7 +202,7 @@ async def send_one_way(role: str, protocol: str, address: str, other_address: st
     await sink.receive(role, count)
     await flood()
     rate = await flood()
-    print(sent, rate)
+    print(sent, rate, sent - received)
     await source.client.close()
     await sink.client.close()
 
@@ -192,4 +218,7 @@ async def main(role: str, *args: str) -> None:
 
 
 if __name__ == "__main__":
-    asyncio.run(main(*sys.argv[1:]))
+    if sys.argv[-1] == "blocking":
+        request_from_threads(*sys.argv[3:-1])
+    else:
+        asyncio.run(main(*sys.argv[1:]))

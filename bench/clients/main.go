@@ -6,20 +6,27 @@
 //
 // The Go programs use package client and nats.go. The Python programs use clients/python and nats-py.
 //
+//   - Loop of publishes: one goroutine calls PublishAsync, or Publish of nats.go, and finally Flush.
+//   - Confirmed publishes: 64 goroutines call Publish, which with nats.go is followed by Flush.
+//   - Requests: requests a second with 64 outstanding. By group, NATS has a queue group.
 //   - Lone request: the median time of one request after another.
-//   - By name, by group: requests a second with 64 outstanding. NATS has a subject, and a queue group.
-//   - Publishes, pushes: messages a second that reach one receiver. At most 8,192 or 2 MiB are under way, so none is dropped.
-//     Package client confirms every publish, so 64 goroutines publish, and with nats.go each calls Publish and then Flush.
-//     Neither Python client waits for a confirmation.
+//   - parley.blocking: 64 threads make requests to the Go service. Its ratios compare it with the Go client.
+//
+// Only the library slows a Go publisher down. Its rate counts the messages that reach one receiver, and the table has the
+// number that each system lost. A ratio above 1 means that Parley is faster, except for the ratio of CPU time.
+//
+// The flag -rows selects further rows:
+//
+//   - Publishes from Python: neither client waits for a confirmation. At most 8,192 are under way, so none is dropped.
 //   - Pushes and broadcasts from Go: 64 goroutines send to one listener. A push is compared with Publish and Flush, and a
 //     broadcast, which waits for the handler, with a request.
 //
-// A second table has the CPU time of the Go requests, for secured agents and for one NATS server.
+// With -cpu, a second table has the CPU time of the Go requests, for secured agents and for one NATS server.
 //
 // With -options it prints another table: the CPU time of secured agents for a message with a header or an option,
 // as a multiple of that for a plain one.
 //
-// Each round takes every measurement once, with the systems in rotating order. A wrong or lost message ends the run.
+// Each round takes every measurement once, with the systems in rotating order. A wrong message or a failed call ends the run.
 // The tables have the medians of the rounds, and of the ratios within a round.
 package main
 
@@ -42,9 +49,10 @@ func main() {
 		return
 	}
 	wantsOptions := flag.Bool("options", false, "measure what headers and options cost")
+	wantsCPU := flag.Bool("cpu", false, "also print the CPU time of concurrent Go requests")
 	rounds := flag.Int("rounds", 7, "how often each measurement is made")
 	duration := flag.Duration("duration", 300*time.Millisecond, "of one measurement, and of its warm-up")
-	rowNames := flag.String("rows", "", "to measure, among "+rig.Names(plainTable().rows)+"\nor with -options "+rig.Names(optionsTable().rows))
+	rowNames := flag.String("rows", "", "to measure, among "+rig.Names(plainTable().allRows())+"\nor with -options "+rig.Names(optionsTable().rows))
 	systemNames := flag.String("systems", "", "to measure, among "+rig.Names(plainTable().systems))
 	program := flag.String("parley", "", "the program to measure (default: build it)")
 	flag.Parse()
@@ -55,7 +63,7 @@ func main() {
 	if *wantsOptions {
 		t = optionsTable()
 	}
-	rows := withBases(rig.Choose(t.rows, cmp.Or(*rowNames, rig.Names(t.rows))))
+	rows := withBases(rig.Choose(t.allRows(), cmp.Or(*rowNames, rig.Names(t.rows))))
 	systems := rig.Choose(t.systems, cmp.Or(*systemNames, rig.Names(t.systems)))
 
 	r := rig.New(*program)
@@ -69,6 +77,9 @@ func main() {
 		measureRound(r, rows, rig.InTurn(running, round), *duration)
 	}
 	t.print(rows)
+	if *wantsCPU {
+		printRequestCPU(rows)
+	}
 }
 
 // runRole runs this program as one of its own children, if role names one.
@@ -79,7 +90,7 @@ func runRole(role string, args []string) bool {
 		runService(args)
 	case "request":
 		runCaller(args)
-	case "publish", "push", "broadcast":
+	case "loop", "publish", "push", "broadcast":
 		runPublisher(role, args)
 	default:
 		return false

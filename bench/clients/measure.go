@@ -24,9 +24,9 @@ func (l load) command(r *rig.Rig, args ...string) *exec.Cmd {
 // measureRound takes each row once. An echo service runs while its language has the turn.
 func measureRound(r *rig.Rig, rows []*row, running []*servers, duration time.Duration) {
 	for i, row := range rows {
-		if i == 0 || rows[i-1].load.language != row.load.language {
+		if i == 0 || rows[i-1].serviceLoad().language != row.serviceLoad().language {
 			stopServices(running)
-			startServices(r, row.load, running)
+			startServices(r, row.serviceLoad(), running)
 		}
 		for _, s := range running {
 			if s.protocol == "parley" || row.existsInNATS() {
@@ -58,7 +58,7 @@ func stopServices(running []*servers) {
 }
 
 // measure runs a client program, and adds its results to the row. The program warms up for as long as it measures,
-// and prints the number of all its messages and the figure.
+// and prints the number of all its messages, the figure, and the number of lost messages.
 func measure(r *rig.Rig, row *row, s *servers, duration time.Duration) {
 	size, seconds := strconv.Itoa(row.load.size), fmt.Sprint(duration.Seconds())
 	args := []string{row.test.role, s.protocol, s.callerAddr}
@@ -74,7 +74,9 @@ func measure(r *rig.Rig, row *row, s *servers, duration time.Duration) {
 	after := s.readCPU()
 
 	var messages, figure float64
-	rig.Must(fmt.Sscan(out, &messages, &figure))
+	var lost int
+	rig.Must(fmt.Sscan(out, &messages, &figure, &lost))
+	row.lost[s.system] += lost
 	row.figure[s.system] = append(row.figure[s.system], figure)
 	record := func(series *[systemCount]figures.Series, used time.Duration) {
 		series[s.system] = append(series[s.system], used.Seconds()*1e6/messages)

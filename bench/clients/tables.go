@@ -1,14 +1,18 @@
 package main
 
 import (
+	"cmp"
 	"slices"
+	"strconv"
+	"strings"
 
 	"github.com/parley-mesh/parley/bench/internal/figures"
 )
 
 // table is what a run measures and prints.
 type table struct {
-	rows    []*row
+	rows    []*row // measured by default
+	more    []*row // measured only if -rows names them
 	systems []system
 	print   func([]*row)
 }
@@ -21,14 +25,15 @@ type load struct {
 }
 
 var (
-	smallGo = load{"go", "Go, 64 B", "Go", 64}
-	largeGo = load{"large", "Go, 16 KiB", "Go", 16 << 10}
-	python  = load{"python", "Python, 64 B", "Python", 64}
+	smallGo  = load{"go", "Go, 64 B", "Go", 64}
+	largeGo  = load{"large", "Go, 16 KiB", "Go", 16 << 10}
+	python   = load{"python", "Python, 64 B", "Python", 64}
+	blocking = load{"blocking", "`parley.blocking`, 64 B", "Python", 64}
 )
 
 // test is what a client program does.
 type test struct {
-	role        string // "request", "publish", "push", in Go "broadcast", or in Python "push-copy"
+	role        string // "request", "publish", "push", in Go "loop" or "broadcast", or in Python "push-copy"
 	to          string // the receiver of requests
 	outstanding int
 	option      string // of each message, as load.py names it; empty for none
@@ -36,10 +41,14 @@ type test struct {
 
 const manyCallers = 64
 
+// varyingSizes is the option of a loop whose bodies differ in size.
+const varyingSizes = "varying"
+
 var (
 	loneRequests  = test{role: "request", to: serviceNode, outstanding: 1}
 	requests      = test{role: "request", to: serviceNode, outstanding: manyCallers}
 	groupRequests = test{role: "request", to: serviceGroup, outstanding: manyCallers}
+	loops         = test{role: "loop"}
 	publishes     = test{role: "publish"}
 	pushes        = test{role: "push"}
 	broadcasts    = test{role: "broadcast"}
@@ -56,9 +65,10 @@ type row struct {
 	name, title string
 	load        load
 	test        test
-	base        *row // the plain message that it is compared with, or nil
+	base        *row // the row that it is compared with, or nil
 
 	figure [systemCount]figures.Series // µs for a lone request, and otherwise messages a second
+	lost   [systemCount]int            // in all rounds and their warm-ups
 
 	// CPU time for each message, in µs.
 	cpu            [systemCount]figures.Series // of the agents or servers
@@ -74,6 +84,33 @@ func (r *row) existsInNATS() bool {
 	return r.load.language == "Go" || (t.role == "request" || t.role == "publish") && (t.option == "" || t.option == "header")
 }
 
+// serviceLoad returns the load whose language the echo service has. A row shares the service of its base.
+func (r *row) serviceLoad() load { return cmp.Or(r.base, r).load }
+
+// speedOver returns how many times faster system s is than other, or than the row's base on s.
+func (r *row) speedOver(s, other system) figures.Series {
+	switch {
+	case r.base != nil:
+		return r.figure[s].Over(r.base.figure[s])
+	case r.test == loneRequests:
+		return r.figure[other].Over(r.figure[s])
+	}
+	return r.figure[s].Over(r.figure[other])
+}
+
+// losses lists the number of lost messages of each system.
+func (r *row) losses() string {
+	var counts []string
+	for s, lost := range r.lost {
+		count := "-"
+		if len(r.figure[s]) > 0 {
+			count = strconv.Itoa(lost)
+		}
+		counts = append(counts, count)
+	}
+	return strings.Join(counts, " / ")
+}
+
 // withBases returns rows, and before them the rows that they are compared with.
 func withBases(rows []*row) (all []*row) {
 	for _, r := range rows {
@@ -86,43 +123,52 @@ func withBases(rows []*row) (all []*row) {
 }
 
 func plainTable() table {
-	var rows []*row
-	for _, l := range []load{smallGo, largeGo, python} {
-		rows = append(rows,
-			&row{name: l.name + "-lone", title: "lone request, µs", load: l, test: loneRequests},
-			&row{name: l.name + "-name", title: "requests a second, by name", load: l, test: requests},
-			&row{name: l.name + "-group", title: "by group", load: l, test: groupRequests},
-			&row{name: l.name + "-publish", title: "publishes a second", load: l, test: publishes},
-		)
-		if l == smallGo {
-			rows = append(rows,
-				&row{name: l.name + "-push", title: "pushes a second", load: l, test: pushes},
-				&row{name: l.name + "-broadcast", title: "reliable broadcasts a second", load: l, test: broadcasts},
-			)
-		}
+	const loop, confirmed, concurrent, lone = "loop of publishes, a second", "confirmed publishes a second, 64 callers", "requests a second, 64 callers", "lone request, µs"
+	goRequests := &row{name: "go-name", title: concurrent, load: smallGo, test: requests}
+	rows := []*row{
+		{name: "go-loop", title: loop, load: smallGo, test: loops},
+		{name: "large-loop", title: loop, load: largeGo, test: loops},
+		{name: "go-varying", title: "loop of publishes of 32 to 95 B, a second", load: smallGo, test: loops.with(varyingSizes)},
+		{name: "go-publish", title: confirmed, load: smallGo, test: publishes},
+		{name: "large-publish", title: confirmed, load: largeGo, test: publishes},
+		goRequests,
+		{name: "large-name", title: concurrent, load: largeGo, test: requests},
+		{name: "go-lone", title: lone, load: smallGo, test: loneRequests},
+		{name: "blocking", title: "requests a second, 64 threads; ratios to the Go client", load: blocking, test: requests.with("blocking"), base: goRequests},
 	}
-	return table{rows, []system{agents, securedAgents, twoNATS, oneNATS}, printPlain}
+	const byGroup = "requests a second, by group"
+	more := []*row{
+		{name: "go-group", title: byGroup, load: smallGo, test: groupRequests},
+		{name: "go-push", title: "pushes a second", load: smallGo, test: pushes},
+		{name: "go-broadcast", title: "reliable broadcasts a second", load: smallGo, test: broadcasts},
+		{name: "large-lone", title: lone, load: largeGo, test: loneRequests},
+		{name: "large-group", title: byGroup, load: largeGo, test: groupRequests},
+		{name: "python-lone", title: lone, load: python, test: loneRequests},
+		{name: "python-name", title: concurrent, load: python, test: requests},
+		{name: "python-group", title: byGroup, load: python, test: groupRequests},
+		{name: "python-publish", title: "publishes a second", load: python, test: publishes},
+	}
+	return table{rows, more, []system{agents, securedAgents, twoNATS, oneNATS}, printPlain}
 }
 
+func (t table) allRows() []*row { return slices.Concat(t.rows, t.more) }
+
 func printPlain(rows []*row) {
-	figures.PrintHead(2, "client", "measurement", "two agents", "secured agents", "two NATS servers", "one NATS server",
+	figures.PrintHead(2, "client", "measurement", "two agents", "secured agents", "two NATS servers", "one NATS server", "lost by each",
 		"ratio", "ratio, secured", "ratio of CPU", "secured / one server")
-	for i, r := range rows {
-		cells := []string{"", r.title}
-		if i == 0 || rows[i-1].load != r.load {
-			cells[0] = r.load.title
-		}
+	for _, r := range rows {
+		cells := []string{r.load.title, r.title}
 		for _, series := range r.figure {
 			cells = append(cells, series.Figure())
 		}
 		figures.PrintRow(append(cells,
-			r.figure[agents].Over(r.figure[twoNATS]).RatioAndRange(),
-			r.figure[securedAgents].Over(r.figure[twoNATS]).Ratio(),
+			r.losses(),
+			r.speedOver(agents, twoNATS).RatioAndRange(),
+			r.speedOver(securedAgents, twoNATS).Ratio(),
 			r.cpu[agents].Over(r.cpu[twoNATS]).Ratio(),
-			r.figure[securedAgents].Over(r.figure[oneNATS]).RatioAndRange(),
+			r.speedOver(securedAgents, oneNATS).RatioAndRange(),
 		)...)
 	}
-	printRequestCPU(rows)
 }
 
 // printRequestCPU compares the CPU time of concurrent Go requests through secured agents and through one NATS server.
@@ -170,7 +216,7 @@ func optionsTable() table {
 	for _, r := range rows {
 		r.load = python
 	}
-	return table{rows, []system{securedAgents, oneNATS}, printOptions}
+	return table{rows, nil, []system{securedAgents, oneNATS}, printOptions}
 }
 
 func printOptions(rows []*row) {
