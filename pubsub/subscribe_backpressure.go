@@ -31,8 +31,16 @@ type pacing struct {
 	progressed time.Time // when it was last seen to be idle or to have started a message
 }
 
-// awaitRoomLocked waits until no subscription holds c back. It releases x.mu while it waits.
+// awaitRoomLocked waits until no subscription holds c back, or fails with errHeld. It releases x.mu while it waits.
 func (x *subscriber) awaitRoomLocked(ctx context.Context, f *feed, c *peerCall, arrived time.Time) error {
+	reject := func() error {
+		f.held = max(f.held, c.Number)
+		x.advanced.Notify()
+		return errHeld
+	}
+	if c.Previous > f.latest { // its predecessor was rejected
+		return reject()
+	}
 	size := 0
 	for _, r := range c.runs {
 		size += r.maxCost()
@@ -46,7 +54,7 @@ func (x *subscriber) awaitRoomLocked(ctx context.Context, f *feed, c *peerCall, 
 			return nil
 		}
 		if time.Now().After(end) || ctx.Err() != nil {
-			return errHeld
+			return reject()
 		}
 		x.mu.Unlock()
 		wait(ctx, dequeued, max(time.Until(end), time.Millisecond))
