@@ -70,6 +70,9 @@ func (c *clientCall) tryPublish(d *api.Delivery) bool {
 	if d.Kind != api.KindPublish || d.HasOptions() || s.FastPath == nil || !s.lanes.publishes.isIdle() {
 		return false
 	}
+	if s.Rights.IsScoped() { // the server removes other topics' names from the receipt
+		return false
+	}
 	published, done, err := s.FastPath.TryPublish(s.ctx, d.Topic, d.Headers, d.Body)
 	switch {
 	case !done:
