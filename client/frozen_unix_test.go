@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"runtime"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -81,4 +82,30 @@ func TestLargeRepliesWaitForAFrozenAgent(t *testing.T) {
 	if allocated := (after.TotalAlloc - before.TotalAlloc) >> 20; allocated > handlers/4 {
 		t.Errorf("the client allocated %d MiB for %d replies that it could not send", allocated, handlers)
 	}
+}
+
+func TestPublishAsyncWithAFrozenAgent(t *testing.T) {
+	n, _ := startNode(t)
+	c := n.clientWith(client.Config{Socket: n.socket(), Timeout: time.Second})
+	connecting, cancel := context.WithTimeout(t.Context(), testwait.Limit)
+	defer cancel()
+	must(c.Members(connecting))
+	n.Signal(syscall.SIGSTOP)
+	must(syscall.Wait4(n.PID(), new(syscall.WaitStatus), syscall.WUNTRACED, nil))
+
+	// The client's buffer is bounded, and its wait is too, although the context has no deadline.
+	body := make([]byte, 1<<20)
+	check(c.PublishAsync(t.Context(), "t", body))
+	check(c.PublishAsync(t.Context(), "t", body))
+	wantError(t, c.PublishAsync(t.Context(), "t", body), client.ErrNotDelivered, client.ErrNoAgent)
+
+	n.kill()
+	err := c.Flush(t.Context())
+	wantError(t, err, client.ErrUnknownOutcome, client.ErrNoAgent)
+	if !strings.Contains(err.Error(), "2 messages") {
+		t.Errorf("got %q, want a count of 2", err)
+	}
+	n.start()
+	check(c.PublishAsync(connecting, "t", body))
+	check(c.Flush(connecting))
 }

@@ -30,6 +30,9 @@ func (c *Client) PublishAsync(ctx context.Context, topic string, body []byte, op
 	if m.Acked {
 		return publicError(ctx, m.rejected(errors.New("client.Acked waits for the subscribers, so use it with Publish")))
 	}
+	if len(body) > api.MaxMessage {
+		return publicError(ctx, withGoAdvice(api.TooLarge("the body", fmt.Sprintf("%d bytes", len(body)))))
+	}
 	session := c.link.Current()
 	if session == nil {
 		err := c.call(ctx, api.NotDelivered, func(_ context.Context, connected *agentconn.SharedSession) error {
@@ -85,9 +88,6 @@ type publishBatch struct {
 }
 
 func (c *Client) post(ctx context.Context, session *agentconn.SharedSession, d *api.Delivery) error {
-	if err := session.CheckSize(d.Body, api.NotDelivered); err != nil {
-		return publicError(ctx, err)
-	}
 	u := &c.unconfirmed
 	u.mu.Lock()
 	defer u.mu.Unlock()

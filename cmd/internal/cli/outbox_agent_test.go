@@ -26,7 +26,9 @@ func runAgainst(t *testing.T, agent http.HandlerFunc, stdout io.Writer, args ...
 	}
 	routes := http.NewServeMux()
 	routes.Handle("/", agent)
-	routes.Handle(api.PathSession, http.NotFoundHandler()) // keeps the version check away from agent
+	if args[0] != "send" {
+		routes.Handle(api.PathSession, http.NotFoundHandler()) // keeps the version check away from agent
+	}
 	server := &http.Server{Handler: routes, ReadHeaderTimeout: time.Minute}
 	go server.Serve(l)
 	defer server.Close()
@@ -60,12 +62,17 @@ func TestListTimesOutOnUnresponsiveAgent(t *testing.T) {
 
 func TestTimesAreNormalizedForTheAgent(t *testing.T) {
 	var out bytes.Buffer
-	exit := runAgainst(t, func(w http.ResponseWriter, r *http.Request) {
-		if q := r.URL.Query(); q.Get("at") != "2020-01-01T09:00:00Z" || q.Get("ttl") != "36h0m0s" {
-			t.Errorf("got query %v, want the time in RFC 3339 and the TTL as a Go duration", q)
+	exit := runAgainst(t, func(w http.ResponseWriter, _ *http.Request) {
+		conn, in, _ := http.NewResponseController(w).Hijack()
+		defer conn.Close()
+		io.WriteString(conn, "HTTP/1.1 101 Switching Protocols\r\n\r\n")
+		in.ReadString('\n')
+		io.WriteString(conn, `{"type":"welcome","version":8,"limits":{"calls":1024,"window_bytes":16777216}}`+"\n")
+		if line, _ := in.ReadString('\n'); !strings.Contains(line, `"at":"2020-01-01T09:00:00Z"`) || !strings.Contains(line, `"ttl":"36h0m0s"`) {
+			t.Errorf("got the frame %s, want the time in RFC 3339 and the TTL as a Go duration", line)
 		}
-		io.Copy(io.Discard, r.Body)
-		io.WriteString(w, `{"id":"n/1"}`)
+		io.WriteString(conn, `{"type":"result","ref":1,"outcome":"stored","stored":{"id":"n/1"}}`+"\n")
+		io.Copy(io.Discard, in)
 	}, &out, "send", "--outbox", "--json", "--at", "Wed Jan  1 10:00:00 CET 2020", "--ttl", "1d12h", "n", "x")
 	if exit != 0 || !strings.Contains(out.String(), "is in the past") {
 		t.Errorf("got exit %d and output %q, want 0 and a note that the time is in the past", exit, &out)

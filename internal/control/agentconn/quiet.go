@@ -17,8 +17,8 @@ import (
 // agent limits them separately from calls.
 const MaxUnconfirmed = 2 << 20
 
-// Post queues a quiet message without blocking, and returns its number in the session. The caller must check its size,
-// and pass its number to Confirm. Calls of Post must not be concurrent.
+// Post queues a quiet message without blocking, and returns its number in the session. The caller must pass the
+// number to Confirm. Calls of Post must not be concurrent.
 func (s *SharedSession) Post(d *api.Delivery, timeout time.Duration) (number uint64) {
 	f := frame.Message(frame.Ref{}, *d, timeout)
 	s.conn.send(&f)

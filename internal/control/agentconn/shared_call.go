@@ -140,19 +140,24 @@ func (s *SharedSession) register(c *call, request *frame.FromClient) (open int) 
 	return len(s.calls)
 }
 
-// CheckSize returns a fault with the given outcome if the agent would not accept body.
-func (s *SharedSession) CheckSize(body []byte, outcome string) error {
-	if len(body) <= api.MaxMessage {
+// checkSize returns a fault if request is too large for the agent, which would close the session after a long line.
+func (c *Client) checkSize(request *frame.FromClient) error {
+	var f *api.Fault
+	switch {
+	case len(request.Body) > api.MaxMessage:
+		f = api.TooLarge("the body", fmt.Sprintf("%d bytes", len(request.Body)))
+	case !request.FitsLine():
+		f = api.NewFault(api.CodeTooLarge, "", fmt.Sprintf("the keys and names of the call exceed %d bytes; use shorter ones", frame.MaxLine), nil)
+	default:
 		return nil
 	}
-	f := api.TooLarge("the body", fmt.Sprintf("%d bytes", len(body)))
-	f.Outcome = outcome
-	return s.client.reword(f)
+	f.Outcome, _ = outcomesOf(request)
+	return c.reword(f)
 }
 
 func (s *SharedSession) admit(ctx context.Context, request *frame.FromClient) (ticket, error) {
 	unsent, _ := outcomesOf(request)
-	if err := s.CheckSize(request.Body, unsent); err != nil {
+	if err := s.client.checkSize(request); err != nil {
 		return ticket{}, err
 	}
 	w, to, size := s.window, routeOf(request), len(request.Body)+frame.Overhead

@@ -38,7 +38,7 @@ type ListenOptions struct {
 	// listener (ErrListenerCancelled).
 	ReturnTime time.Duration
 
-	// IsRemote is set for a client of the gateway. It is never sent over the socket.
+	// IsRemote is set for a subscriber or a session at the gateway. It is never sent over the socket.
 	IsRemote bool
 
 	// NoAnswers is set if the agent confirms each message on behalf of the client, once it has written the message.

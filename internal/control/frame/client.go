@@ -83,6 +83,21 @@ func (f *FromClient) IsForCommands() bool {
 		f.Type == TypeSubscribe && len(f.Listener.Topics) > 1
 }
 
+// FitsLine reports whether the line of f is within MaxLine.
+func (f *FromClient) FitsLine() bool {
+	const longestEscape = len(`\u0000`)
+	text := len(f.Node) + len(f.Topic) + len(f.Key) + len(f.Owner) + len(f.Job.ID) + len(f.Map.Name) + len(f.Map.Prefix)
+	if f.Map.Key == nil && f.Listener.Topics == nil && text < MaxLine/2/longestEscape {
+		return true
+	}
+	head := *f
+	head.Body = nil
+	return len(head.Append(nil))+maxLateFields <= MaxLine
+}
+
+// maxLateFields bounds the bytes of the ref, the timeout and the size, which a caller of FitsLine may set afterwards.
+const maxLateFields = 128
+
 // Delivery returns the message in f. It shares f's Body.
 func (f *FromClient) Delivery() api.Delivery {
 	return api.Delivery{Kind: f.Type, SendOptions: f.SendOptions, Headers: f.Headers, Body: f.Body}

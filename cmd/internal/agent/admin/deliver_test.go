@@ -25,29 +25,34 @@ func TestDeliveriesCrossTheSocket(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	node := api.SendOptions{Node: "n 2&=?", Topic: "tö/pic", Wait: true, TTL: 90 * time.Second, Key: "k&=?"}
-	stored := api.SendOptions{Node: "@w", TTL: time.Hour, Key: "k", Force: true, Once: true}
+	node := api.SendOptions{Node: "n2", Topic: "tö/pic", Wait: true, TTL: 90 * time.Second, Key: "k&=?"}
+	stored := api.SendOptions{Node: "@w", Topic: "t", TTL: time.Hour, Key: "k", Force: true, Once: true}
 	group := api.SendOptions{Node: "@w", Topic: "t"}
 	owned := api.SendOptions{Node: "@w", Topic: "t", Owner: "o"}
 	body := []byte{0, 1, 2, 255, '\n'}
 	for _, d := range []api.Delivery{
 		{Kind: api.KindSend, SendOptions: node, Body: body, Headers: headers},
-		{Kind: api.KindSend, SendOptions: group, Body: []byte{}},
+		{Kind: api.KindSend, SendOptions: group},
 		{Kind: api.KindSend, SendOptions: group, Body: body, Trace: true},
 		{Kind: api.KindSend, SendOptions: owned, Body: body, Trace: true},
 		{Kind: api.KindSend, SendOptions: group, Trace: true, DryRun: true},
 		{Kind: api.KindSend, SendOptions: owned, Trace: true, DryRun: true},
 		{Kind: api.KindRequest, SendOptions: owned, Body: body, Headers: headers},
+		{Kind: api.KindRequest, Node: "@w", Topic: "t", Owner: "\xff\x00", Body: body},
 		{Kind: api.KindPush, SendOptions: owned, Body: body, Headers: headers},
 		{Kind: api.KindOutbox, SendOptions: stored, Body: body, Headers: headers},
 		{Kind: api.KindBroadcast, Topic: "t", Body: body},
-		{Kind: api.KindBroadcast, Node: "@w", Reliable: true, Alive: true, Body: body, Headers: headers},
+		{Kind: api.KindBroadcast, Node: "@w", Topic: "t", Reliable: true, Alive: true, Body: body, Headers: headers},
 		{Kind: api.KindPublish, Topic: "t", Acked: true, Keep: true, Body: body, Headers: headers},
 	} {
 		want, _ := new(apitest.Scripted).Deliver(t.Context(), d)
 		got, err := c.Deliver(t.Context(), d)
 		if err != nil || !reflect.DeepEqual(got, want) {
 			t.Errorf("%+v: got %+v, %v; want %+v", d, got, err, want)
+		}
+		a.Delivery.Put = d.Put // the agent sets these options itself
+		if len(a.Delivery.Body) == 0 {
+			a.Delivery.Body = nil
 		}
 		if !reflect.DeepEqual(a.Delivery, d) {
 			t.Errorf("the agent got %+v, want %+v", a.Delivery, d)

@@ -46,6 +46,9 @@ func (s *Scripted) note(ctx context.Context, format string, args ...any) error {
 			s.Blocked()
 		}
 		<-ctx.Done()
+		if ctx.Err() == context.Canceled {
+			return api.NewFault(api.CodeCanceled, api.Unknown, "canceled at the agent", ctx.Err())
+		}
 		return api.NewFault(api.CodeTimeout, api.Unknown, "timed out at the agent", ctx.Err())
 	}
 	return s.Err

@@ -48,7 +48,7 @@ func TestMessages(t *testing.T) {
 	r := newRig(t, nil)
 	s := r.stream("/v1/messages?topic=orders.*&topic=alerts&watch=true")
 	testwait.For(t, "it listens", func() bool { return len(r.agent.recordedCalls()) == 1 })
-	if got := r.agent.recordedCalls()[0]; got != "listen {Topics:[orders.* alerts] Answer:false Slots:0 Paused:false Limit:0 Watch:true Groups:[] Timeout:0s Resume: Held:[] ReturnTime:0s NoAnswers:true Lanes:false Process:<nil> Sink:<nil>}" {
+	if got := r.agent.recordedCalls()[0]; got != "listen {Topics:[orders.* alerts] Answer:false Slots:0 Paused:false Limit:0 Watch:true Groups:[] Timeout:0s Resume: Held:[] ReturnTime:0s IsRemote:false NoAnswers:true Lanes:false Process:<nil> Sink:<nil>}" {
 		t.Errorf("got agent call %s, want a watching listener for orders.* and alerts", got)
 	}
 	for i, body := range []string{"hello\n\ndata: not ours\nid: 9", "\xff", ""} {

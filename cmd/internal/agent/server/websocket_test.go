@@ -158,7 +158,7 @@ func TestWebsocketAnswers(t *testing.T) {
 	c := r.dial("/v1/ws")
 	c.send(`{"type":"listen","answer":true,"slots":4}`)
 	c.receive()
-	if got := r.agent.recordedCalls()[0]; got != "listen {Topics:[] Answer:true Slots:4 Paused:false Limit:0 Watch:false Groups:[] Timeout:1h0m0s Resume: Held:[] ReturnTime:10s NoAnswers:false Lanes:false Process:*session.session Sink:<nil>}" {
+	if got := r.agent.recordedCalls()[0]; got != "listen {Topics:[] Answer:true Slots:4 Paused:false Limit:0 Watch:false Groups:[] Timeout:1h0m0s Resume: Held:[] ReturnTime:10s IsRemote:true NoAnswers:false Lanes:false Process:*session.session Sink:<nil>}" {
 		t.Errorf("got agent call %s, want an answering listener with 4 slots", got)
 	}
 	for i, test := range []struct{ frame, answer string }{
@@ -207,8 +207,8 @@ func TestBadFrames(t *testing.T) {
 		`{"type":"listen","ref":"r","answer":true,"slots":1025}`:               "slots",
 		`{"type":"listen","ref":"r","answer":true,"slots":-1}`:                 "slots",
 		`[]`: "is invalid", `null`: "type", `{`: "is invalid", ``: "is invalid",
-		"{\"type\":\"send\",\"body\":\"\xff\"}":           "UTF-8",
-		`{"ref":"` + strings.Repeat("r", maxRef+1) + `"}`: "ref",
+		"{\"type\":\"send\",\"body\":\"\xff\"}":                           "UTF-8",
+		`{"type":"cancel","ref":"` + strings.Repeat("r", maxRef+1) + `"}`: "ref",
 	} {
 		c.send(frame)
 		got := c.receive()
