@@ -211,6 +211,16 @@ func TestRunningQueryHoldsItsSlotsAndStopsWithItsToken(t *testing.T) {
 	if got := r.do("POST", pathRequestAll+"?to=*&parallel=1", ""); got.status != http.StatusTooManyRequests {
 		t.Errorf("second query: got %d %s, want 429", got.status, got.body)
 	}
+	ws := r.dial("/v1/ws")
+	defer ws.CloseNow()
+	ws.send(`{"type":"hello"}`)
+	ws.send(`{"type":"query","ref":"1","parallel":1}`)
+	if _, _, err := ws.Read(t.Context()); err != nil { // the welcome
+		t.Fatal(err)
+	}
+	if _, got, err := ws.Read(t.Context()); !strings.Contains(string(got), `"window_full":true`) {
+		t.Errorf("query on a WebSocket: got %s, %v; want a fault with window_full", got, err)
+	}
 
 	r.setTokens("another-token-than-the-first")
 	var rest string
