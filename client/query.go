@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"iter"
-	"strings"
 	"sync"
 	"time"
 
@@ -65,7 +64,7 @@ func (c *Client) RequestAll(ctx context.Context, target, topic string, body []by
 			defer context.AfterFunc(c.accepting, query.Drain)()
 			query.Receive(ctx)
 		})
-		query.Report(ctx, func(r api.Reply) bool { return yield(Reply{Node: r.Node, Body: r.Body}, c.replyError(ctx, r)) })
+		query.Report(ctx, func(r api.Reply) bool { return yield(Reply{Node: r.Node, Body: r.Body}, c.replyError(ctx, q, r)) })
 	}
 }
 
@@ -106,14 +105,14 @@ func (c *Client) openQuery(ctx context.Context, q api.Query) (query *agentconn.Q
 
 var nodeTimeoutAdvice = api.Advise("increase client.NodeTimeout, or check that node with %s", api.Command("ping"))
 
-func (c *Client) replyError(ctx context.Context, r api.Reply) error {
+func (c *Client) replyError(ctx context.Context, q api.Query, r api.Reply) error {
 	f := r.Fault
 	switch {
 	case f == nil:
 		return nil
 	case r.IsSkipped():
 		return newError(f.Code, f.Outcome, f.Message, errors.Join(ErrSkipped, errors.Unwrap(c.callError(ctx, f))))
-	case strings.Contains(f.Advice, api.GoClient.Option(api.OptionTimeout)):
+	case f.Code == api.CodeTimeout && (q.TTL == 0 || f.Outcome == api.Unknown): // otherwise its TTL may have expired
 		f = f.WithAdvice(nodeTimeoutAdvice) // the agent's advice is for a single request
 	}
 	return c.callError(ctx, f)
