@@ -8,6 +8,7 @@ import sys
 import threading
 import time
 from concurrent.futures import Future
+from unittest import mock
 
 import parley
 import parley.blocking
@@ -134,6 +135,12 @@ class Blocking(BlockingCase):
         self.client.listen("job", lambda m: sys.exit() if m.body else next(iter(())))
         for body in ["exit", ""]:
             self.assertEqual(self.outcome(self.threads.submit(self.client.send, "a", "job", body, timeout=LIMIT)), parley.HANDLER_FAILED)
+
+    def test_message_fails_if_no_thread_can_start(self) -> None:
+        self.client.listen("job", lambda m: None)
+        with mock.patch("parley._handler_threads.start_daemon", side_effect=RuntimeError("can't start new thread")):
+            self.assertRaisesRegex(parley.HandlerError, "new thread", self.client.send, "a", "job", timeout=LIMIT)
+        self.client.send("a", "job", timeout=LIMIT)
 
     def test_coroutine_is_rejected_as_a_handler(self) -> None:
         async def job(message: parley.Message) -> None:

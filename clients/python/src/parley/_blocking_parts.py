@@ -12,7 +12,6 @@ from ._changes import Change, Changes
 from ._client import Client as AsyncClient
 from ._engines import Engines
 from ._frames import DEFAULT_TIMEOUT
-from ._handler_threads import HandlerThreads, calling
 from ._jobs import Job as AsyncJob, JobStatus, StoredValue
 from ._listener import Listener as AsyncListener
 from ._maps import Hold as AsyncHold, Map as AsyncMap, Watch as AsyncWatch
@@ -41,9 +40,8 @@ class _Part:
 class Listener(_Part):
     """A listener or subscription that calls a handler; see parley.Listener."""
 
-    def __init__(self, client: _Owner, threads: HandlerThreads, listener: AsyncListener) -> None:
+    def __init__(self, client: _Owner, listener: AsyncListener) -> None:
         super().__init__(client)
-        self._threads = threads
         self._listener = listener
 
     def wait(self) -> None:
@@ -56,7 +54,7 @@ class Listener(_Part):
         When called from one of the listener's own handlers, this returns without waiting.
         """
         self._loop.soon(self._listener.begin_drain)
-        if calling.get() is not self._threads:
+        if not self._listener._is_calling():
             self.wait()
 
     def cancel(self) -> None:

@@ -16,6 +16,7 @@ from ._errors import Error, Published, decode_published
 from ._forced_exit import limit_exit_time
 from ._frames import DEFAULT_TIMEOUT, Encode, encode_body, options, plain_template, publish_template, template
 from ._gateway import Gateway
+from ._handler_tasks import TaskListener
 from ._jobs import Job, StoredJob, stored_job
 from ._link import Address, LocalAgent
 from ._listener import Listener
@@ -82,6 +83,7 @@ class Client:
         self._connection = Connection(addresses, on_error, takes_any_node)
         self._unconnected_copy = functools.partial(Client, addresses, wait, on_error, takes_any_node, encode)
         self._encode = encode
+        self._listener_class: type[Listener] = TaskListener
         self._wait = wait
         self._has_on_error = on_error is not None
         self._receivers: set[Receiver] = set()
@@ -287,7 +289,7 @@ class Client:
             answer=answer, slots=slots if answer else None, watch=watch, limit=limit,
             timeout=timeout and duration(time_limit("timeout", timeout)),
         )
-        listener = Listener(self._connection, "listen", fields, on_lagged, self._receiver_ended, handler, self._encode)
+        listener = self._listener_class(self._connection, "listen", fields, on_lagged, self._receiver_ended, handler, self._encode)
         if answer:
             listener._detect_stuck(time_limit("timeout", timeout or DEFAULT_TIMEOUT_SECONDS), self._fail_serve)
         await self._begin(listener)
@@ -320,7 +322,7 @@ class Client:
         if handler is None:
             receiver = Subscription(self._connection, "subscribe", fields, on_lagged, self._receiver_ended)
         else:
-            receiver = Listener(self._connection, "subscribe", fields, on_lagged, self._receiver_ended, handler, self._encode)
+            receiver = self._listener_class(self._connection, "subscribe", fields, on_lagged, self._receiver_ended, handler, self._encode)
         await self._begin(receiver)
         return receiver
 

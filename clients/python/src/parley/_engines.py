@@ -14,6 +14,7 @@ from typing import Any, Callable, Coroutine
 
 from . import _gevent
 from ._client import Client
+from ._handler_threads import ThreadListener
 from ._loop_thread import LoopThread, closed_error, this_process
 
 
@@ -23,6 +24,7 @@ class Engine:
     def __init__(self, model: Client, hub: _gevent.Hub | None) -> None:
         self.loop = LoopThread(hub)
         self.client = model._unconnected_copy()
+        self.client._listener_class = ThreadListener
         self.connection = self.client._connection
         self.connection.on_error = self.loop.callback(self.connection.on_error)
         self._retiring: asyncio.Task[None] | None = None

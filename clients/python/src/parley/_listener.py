@@ -1,24 +1,21 @@
-"""A listener or subscription that calls a handler, in up to one task per slot."""
+"""A listener or subscription that calls a handler. Its subclasses run the handler in tasks or in threads."""
 
 from __future__ import annotations
 
-import asyncio
 import contextvars
-from time import monotonic
 from typing import Any, Callable
 
 from ._arguments import duration, require_function
 from ._connection import Connection
 from ._errors import Error
-from ._executors import Calls, calls_of_worker, track_executors, wait_for_abandoned
 from ._frames import Encode
-from ._handling import Never, NotNow, Outcome, Unencodable, finish_run, make_runner
+from ._handling import Never, NotNow, Outcome, Unencodable
 from ._messages import Head, Message
-from ._receivers import SLICE_SECONDS, Handler, OnLagged, Receiver
-from ._session import Frame, Session
+from ._receivers import Handler, OnLagged, Receiver
+from ._session import Frame
 from ._stuck import TIMEOUT_REASON, StuckHandlers
 
-_QUICK_REPLIES = 16  # consecutive quick replies after which writes are batched
+_QUICK_REPLIES = 16  # a write costs more than a quick handler, so after this many, the replies of one time slice share a write
 
 
 class Listener(Receiver):
@@ -32,8 +29,7 @@ class Listener(Receiver):
         self._encode = encode
         self._context = contextvars.copy_context()  # each message gets a copy
         self._slots: int = fields.get("slots", 1)
-        self._workers: dict[asyncio.Task[None], Message | None] = {}  # maps each worker to its current message
-        self._starting: asyncio.Task[None] | None = None  # a worker that has not run yet
+        self._workers: dict[Any, Message | None] = {}  # maps each worker to its current message
         self._busy_lanes: dict[int, Head] = {}  # by lane, the running message that the others wait for
         self._quick_replies = 0  # count since a worker last exceeded its time slice
         self._stuck: StuckHandlers | None = None
@@ -54,11 +50,6 @@ class Listener(Receiver):
         self._stuck = stuck
         self._ended.add_done_callback(lambda _: stuck.close())
 
-    async def _begin(self, session: Session) -> None:
-        if self._has_jobs:
-            track_executors(self._loop, until=self._ended)
-        await super()._begin(session)
-
     async def drain(self) -> None:
         """Stop gracefully: leave the groups, and handle the messages that the agent has already accepted.
 
@@ -69,7 +60,15 @@ class Listener(Receiver):
             await self.wait()
 
     def _is_calling(self) -> bool:
-        return asyncio.current_task() in self._workers
+        """Return whether the caller is one of this listener's handlers."""
+        raise NotImplementedError
+
+    def _start_workers(self) -> None:
+        """Put the free slots to work on the messages that may start."""
+        raise NotImplementedError
+
+    def _cancel_worker(self, worker: Any) -> None:
+        """Interrupt a handler, if that is possible. Its message keeps the slot until it returns."""
 
     def _find_next(self) -> int | None:
         """Return the index of the first queue entry that is not waiting for its lane."""
@@ -83,87 +82,39 @@ class Listener(Receiver):
             del self._busy_lanes[head.lane]
 
     def _wake(self) -> None:
-        if self._find_next() is None:
-            self._is_idle = True
-            if self._exhausted and not self._workers:
-                self._end()
-            return
-        self._is_idle = False
-        if self._starting is None and len(self._workers) < self._slots:
-            self._starting = self._loop.create_task(self._work(), name=f"parley {self._name}")
-            self._workers[self._starting] = None
+        self._start_workers()
+        self._is_idle = self._find_next() is None
+        if self._is_idle and self._exhausted and not self._workers:
+            self._end()
 
-    async def _work(self) -> None:
-        """Handle messages until none may start or the time slice is used up.
+    def _take_next(self) -> Message | None:
+        """Remove the next message that may start from the queue. The caller must run the handler on it."""
+        queue = self._queue
+        while queue:
+            index = self._find_next() if self._busy_lanes else 0
+            if index is None:
+                break
+            message = queue[index]
+            del queue[index]
+            if not isinstance(message, Message):
+                self._reach(message)
+                continue
+            head = message._head
+            if head.has_expired():
+                self._write_answer(head, {"expired": True}, b"")
+                continue
+            if head.lane:
+                self._busy_lanes[head.lane] = head
+            if self._stored and not head.is_request:
+                self._stored.begin(head)
+            return message
+        return None
 
-        While messages are waiting, one more worker is always scheduled, in case this handler suspends. Handlers that
-        never suspend therefore need only two tasks for a whole batch.
-
-        A write costs more than a quick handler, so after many quick replies, the replies of one time slice share a
-        write.
-        """
-        worker, queue, workers = self._starting, self._queue, self._workers
-        assert worker
-        self._starting = None
-        in_executors: Calls = {}
-        base = self._context.copy()
-        base.run(calls_of_worker.set, in_executors)
-        runner: Any = make_runner(self._handler, self._encode)
-        run = runner.send
-        run(None)
-        slice_ends = monotonic() + SLICE_SECONDS
-        try:
-            while queue:
-                index = self._find_next() if self._busy_lanes else 0
-                if index is None:
-                    return
-                message = queue[index]
-                del queue[index]
-                if not isinstance(message, Message):
-                    self._reach(message)
-                    continue
-                if message._head.has_expired():
-                    self._write_answer(message._head, {"expired": True}, b"")
-                    continue
-                head = message._head
-                if head.lane:
-                    self._busy_lanes[head.lane] = head
-                if not queue:
-                    self._is_idle = True
-                elif self._starting is None and len(workers) < self._slots:
-                    self._wake()
-                workers[worker] = message
-                if self._stored and not head.is_request:
-                    self._stored.begin(head)
-                context = base.copy()
-                outcome = context.run(run, message)
-                if type(outcome) is not bytes:
-                    try:
-                        outcome = await finish_run(runner, context, outcome)
-                    finally:
-                        if head.cancelled:  # keep the slot until the threads that the handler awaited have finished
-                            await wait_for_abandoned(in_executors)
-                if head.seq is not None or self._unhandled or type(outcome) is not bytes:
-                    self._conclude(message, outcome)
-                if head.lane:
-                    self._leave_lane(head)
-                if monotonic() > slice_ends:
-                    self._quick_replies = 0
-                    return  # let the event loop read cancellations; another worker continues
-                if head.cancelled:
-                    return  # the cancellation of this task must not reach another message
-        except asyncio.CancelledError:
-            self._answer_error(head, "the handler was cancelled")
-            raise
-        finally:
-            last = workers.pop(worker)
-            if last:
-                self._leave_lane(last._head)
-            if last and self._stuck:
+    def _free_slot(self, worker: object) -> None:
+        if last := self._workers.pop(worker):
+            self._leave_lane(last._head)
+            if self._stuck:
                 self._stuck.returned(last._head)
-            self._wake()
-            if self._session:
-                self._session.write_now()
 
     def _running(self) -> list[Message]:
         return [message for message in self._workers.values() if message]
@@ -207,7 +158,7 @@ class Listener(Receiver):
         for worker, message in self._workers.items():
             if message and matches(message._head) and not message._head.cancelled:
                 message._head.cancelled = True
-                worker.cancel()
+                self._cancel_worker(worker)
                 self._leave_lane(message._head)
                 if self._stuck:
                     self._stuck.cancelled(message._head)

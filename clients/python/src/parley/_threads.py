@@ -36,6 +36,20 @@ class PrivateLoop(asyncio.SelectorEventLoop, _UnloggedLoop):
     def __init__(self, hub: _gevent.Hub | None) -> None:
         super().__init__(_gevent.real_selector() if hub else None)
         self.hub = hub
+        self._is_woken = False
+
+    def _write_to_self(self) -> None:
+        """Wake the loop for call_soon_threadsafe, unless another thread already does. Each write releases the GIL.
+
+        Other threads cannot rely on the main thread or its greenlets, which a signal may interrupt before the write.
+        """
+        if not self._is_woken:
+            self._is_woken = not self.hub and threading.get_ident() != threading.main_thread().ident
+            super()._write_to_self()  # type: ignore[misc]
+
+    def _read_from_self(self) -> None:
+        super()._read_from_self()  # type: ignore[misc]
+        self._is_woken = False
 
     async def getaddrinfo(self, *args: Any, **kwargs: Any) -> Any:
         """Resolve without the default executor, which does not work under gevent or during interpreter shutdown."""

@@ -28,9 +28,8 @@ from ._client import Client as AsyncClient, connect as async_connect
 from ._engines import Engine, Engines
 from ._errors import Error, Published
 from ._frames import DEFAULT_TIMEOUT, Encode, encode_body
-from ._handler_threads import HandlerThreads, calling
+from ._handler_threads import calling
 from ._jobs import StoredJob as AsyncStoredJob
-from ._listener import Listener as AsyncListener
 from ._loop_thread import inherited_error
 from ._query import NodeResult, Query, Target
 from ._receivers import Handler, OnLagged
@@ -211,10 +210,9 @@ class Client:
         """See parley.Client.listen. Handlers run in threads, which cannot be canceled, so a long handler should check Message.cancelled."""
         engine = self._engines.current()
         on_lagged = _lag_callback(engine, on_lagged)
-        threads = HandlerThreads(engine.loop, handler, engine.client._encode)
-        return self._start(threads, engine.client.listen(
-            topics, threads.handle, group=group, slots=slots, answer=answer, watch=watch, limit=limit, timeout=timeout, on_lagged=on_lagged,
-        ))
+        return Listener(self, engine.loop.run(engine.client.listen(
+            topics, handler, group=group, slots=slots, answer=answer, watch=watch, limit=limit, timeout=timeout, on_lagged=on_lagged,
+        )))
 
     @overload
     def subscribe(self, topic: str, handler: None = None, *, group: str | None = None, slots: int = 1,
@@ -234,16 +232,7 @@ class Client:
         if handler is None:
             subscribing = engine.client.subscribe(topic, group=group, slots=slots, limit=limit, on_lagged=on_lagged)
             return Subscription(self, engine.loop.run(subscribing))
-        threads = HandlerThreads(engine.loop, handler, engine.client._encode)
-        return self._start(threads, engine.client.subscribe(topic, threads.handle, group=group, slots=slots, limit=limit, on_lagged=on_lagged))
-
-    def _start(self, threads: HandlerThreads, beginning: Coroutine[Any, Any, AsyncListener]) -> Listener:
-        async def begin() -> AsyncListener:
-            listener = await beginning
-            listener._ended.add_done_callback(lambda _: threads.stop())
-            return listener
-
-        return Listener(self, threads, threads.loop.run(begin()))
+        return Listener(self, engine.loop.run(engine.client.subscribe(topic, handler, group=group, slots=slots, limit=limit, on_lagged=on_lagged)))
 
     def map(self, name: str, *, timeout: Seconds = DEFAULT_TIMEOUT, wait: bool = False) -> Map:
         """Return a replicated map that the agent is configured with. This does not contact the agent. See parley.Client.map."""
@@ -283,6 +272,6 @@ class Client:
 
     def _forbid_in_handler(self, method: str) -> None:
         engine = self._engines.existing()
-        handlers = calling.get()
-        if engine and (engine.loop.is_current or handlers and handlers.loop is engine.loop):
+        listener = calling.get()
+        if engine and (engine.loop.is_current or listener and listener._connection is engine.connection):
             raise Error("usage", f"{method} would wait for the handler or callback that calls it; call stop instead")
