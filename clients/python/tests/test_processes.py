@@ -172,7 +172,8 @@ class Processes(BlockingCase):
 
     def test_call_that_is_interrupted_before_it_begins_is_forgotten(self) -> None:
         loop = self.client._engines.current().loop
-        with mock.patch.object(loop, "soon", wraps=loop.soon, side_effect=[KeyboardInterrupt, mock.DEFAULT]):
+        with mock.patch.object(loop._loop, "call_soon_threadsafe", wraps=loop._loop.call_soon_threadsafe,
+                               side_effect=[KeyboardInterrupt, mock.DEFAULT]):
             self.assertRaises(KeyboardInterrupt, loop.run, mock.Mock())
         wait_for(lambda: not loop._calls)
 

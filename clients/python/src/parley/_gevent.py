@@ -53,7 +53,7 @@ def start_real_thread(function: Callable[[], None]) -> None:
 
 def may_switch() -> bool:
     """Return whether the caller can let other greenlets run. A signal handler may be called in the hub, which cannot."""
-    return is_active() and _gevent().getcurrent() is not _gevent().get_hub()
+    return _gevent().getcurrent() is not _gevent().get_hub()
 
 
 class Hub:

@@ -51,20 +51,53 @@ def inherited_error() -> Error:
     return Error("usage", _INHERITED, NOT_DELIVERED)
 
 
-class _ThreadWaiter:
-    def __init__(self) -> None:
-        lock = _gevent.original("_thread", "allocate_lock")()
-        lock.acquire()
-        self.wait = lock.acquire
-        self.wake = lock.release
-
-
 class _Call(Generic[_T]):
-    """A caller that waits until its task finishes or the loop stops."""
+    """A coroutine that runs in the loop while its caller waits.
 
-    def __init__(self) -> None:
-        self.waiter: _gevent.GreenletWaiter | _ThreadWaiter = _gevent.GreenletWaiter() if _gevent.may_switch() else _ThreadWaiter()
-        self.task: asyncio.Task[_T] | None = None
+    A task would cost as much as the rest of a request, so the call steps the coroutine itself. The coroutine therefore
+    cannot use what needs a current task, such as asyncio.wait_for.
+    """
+
+    work: Coroutine[Any, Any, _T]
+    value: _T
+    error: BaseException | None = None
+    is_done = False
+    _must_cancel = False  # the cancellation came too late for the awaited future
+    awaited: asyncio.Future[Any] | None = None  # what the coroutine last waited for
+
+    def __init__(self, calls: set[_Call[Any]], wake: Callable[[], object]) -> None:
+        self._calls = calls
+        self.wake = wake
+
+    def step(self, _: object = None) -> None:
+        try:
+            if self._must_cancel:
+                self._must_cancel = False
+                awaited = self.work.throw(asyncio.CancelledError())
+            else:
+                awaited = self.work.send(None)
+        except StopIteration as stop:
+            self.value = stop.value
+            self.is_done = True
+        except BaseException as e:
+            self.error = e
+            self.is_done = not isinstance(e, asyncio.CancelledError)
+        else:
+            if awaited is None:  # asyncio.sleep(0)
+                awaited = asyncio.get_running_loop().create_future()
+                awaited.set_result(None)
+            awaited._asyncio_future_blocking = False
+            awaited.add_done_callback(self.step)
+            self.awaited = awaited
+            return
+        self._calls.remove(self)
+        self.wake()
+
+    def cancel(self) -> None:
+        if self.awaited is None:
+            self._calls.discard(self)
+        else:
+            self._must_cancel = not self.awaited.cancel()
 
 
 class LoopThread:
@@ -74,6 +107,7 @@ class LoopThread:
         self._calls: set[_Call[Any]] = set()  # each is woken once, by the loop's thread
         self._thread: threading.Thread | None = None
         self._get_ident = _gevent.original("_thread", "get_ident")
+        self._allocate_lock = _gevent.original("_thread", "allocate_lock")
         self._ident = None
         self.is_stopped = False
         _running.add(self)
@@ -99,14 +133,32 @@ class LoopThread:
         self._ident = self._get_ident()
         try:
             self._loop.run_forever()
-            self._loop.run_until_complete(_finish_tasks())
+            self._loop.run_until_complete(self._finish())
         finally:
             self.is_stopped = True
             self._loop.close()
             self._ident = None
             _running.remove(self)
             while self._calls:
-                self._calls.pop().waiter.wake()
+                self._calls.pop().wake()
+
+    async def _finish(self) -> None:
+        """Give the remaining tasks and calls a moment to finish, and then another to react to their cancellation."""
+        await self._wait_until_idle()
+        for task in _other_tasks():
+            task.cancel()
+        for call in self._calls.copy():
+            if call.awaited:
+                call.cancel()
+        await self._wait_until_idle()
+
+    async def _wait_until_idle(self) -> None:
+        deadline = self._loop.time() + _FINISH_SECONDS
+        while self._loop.time() < deadline:
+            pending = [*_other_tasks(), *(call.awaited for call in self._calls.copy() if call.awaited)]
+            if not pending:
+                return
+            await asyncio.wait(pending, timeout=deadline - self._loop.time())
 
     def run(self, work: Coroutine[Any, Any, _T], if_stopped: Callable[[], _T] | None = None) -> _T:
         """Run work in the loop, and wait for its result. An exception in the calling thread, such as
@@ -120,43 +172,49 @@ class LoopThread:
         if self.is_current:
             work.close()
             raise Error("usage", "on_error, on_lagged and token cannot use the blocking client", NOT_DELIVERED)
-        call: _Call[_T] = _Call()
+        wait, wake = self._new_waiter()
+        call: _Call[_T] = _Call(self._calls, wake)
+        call.work = work
         if not self.is_stopped:
-            self._wait(call, lambda: self._begin(call, work))
-        if call.task is None:
+            self._submit(call, self._begin, wait)
+        if call.is_done:
+            if call.error:
+                raise call.error
+            return call.value
+        if call.awaited is None:
             work.close()
-        elif call.task.done() and not call.task.cancelled():
-            return call.task.result()
         if if_stopped:
             return if_stopped()
-        raise Error("canceled", f"the client was closed during the call ({UNKNOWN})", UNKNOWN) if call.task else closed_error()
+        raise Error("canceled", f"the client was closed during the call ({UNKNOWN})", UNKNOWN) if call.awaited else closed_error()
 
-    def _wait(self, call: _Call[_T], begin: Callable[[], None]) -> None:
-        if self._loop.hub is None and _gevent.is_active():  # gevent patched the program after it had connected
-            self._loop.hub = _gevent.Hub()
+    def _new_waiter(self) -> tuple[Callable[[], object], Callable[[], object]]:
+        """Return a function that blocks the caller, and one with which the loop's thread wakes it."""
+        if _gevent.is_active():
+            if self._loop.hub is None:  # gevent patched the program after it had connected
+                self._loop.hub = _gevent.Hub()
+            if _gevent.may_switch():
+                waiter = _gevent.GreenletWaiter()
+                return waiter.wait, waiter.wake
+        lock = self._allocate_lock()
+        lock.acquire()
+        return lock.acquire, lock.release
+
+    def _submit(self, call: _Call[_T], begin: Callable[[_Call[_T]], None], wait: Callable[[], object]) -> None:
         try:
             self._calls.add(call)
-            self.soon(begin)
+            try:
+                self._loop.call_soon_threadsafe(begin, call)
+            except RuntimeError:  # the loop is closed
+                pass
             if self in _running:  # the thread has not exited yet, so it will wake the call
-                call.waiter.wait()
+                wait()
         except BaseException:
-            self.soon(lambda: self._cancel(call))
+            self.soon(call.cancel)
             raise
 
-    def _cancel(self, call: _Call[_T]) -> None:
-        if call.task:
-            call.task.cancel()
-        else:
-            self._calls.discard(call)
-
-    def _begin(self, call: _Call[_T], work: Coroutine[Any, Any, _T]) -> None:
-        def finish(task: asyncio.Task[_T]) -> None:
-            self._calls.remove(call)
-            call.waiter.wake()
-
+    def _begin(self, call: _Call[_T]) -> None:
         if not self.is_stopped:
-            call.task = self._loop.create_task(work)
-            call.task.add_done_callback(finish)
+            call.step()
 
     def soon(self, function: Callable[[], object]) -> None:
         """Schedule function in the loop. Do nothing if the loop has closed or belongs to another process."""
@@ -181,14 +239,11 @@ class LoopThread:
                 self.is_stopped = True
                 self._loop.stop()
         elif self in _running:
-            self._wait(_Call[None](), self.stop)
+            wait, wake = self._new_waiter()
+            self._submit(_Call[None](self._calls, wake), lambda _: self.stop(), wait)  # never finishes, so the exiting thread wakes it
             if self._thread:
                 self._thread.join(_FINISH_SECONDS)  # a signal handler may have interrupted another join
 
 
-async def _finish_tasks() -> None:
-    if tasks := asyncio.all_tasks() - {asyncio.current_task()}:
-        _, pending = await asyncio.wait(tasks, timeout=_FINISH_SECONDS)
-        for task in pending:
-            task.cancel()
-        await asyncio.wait(tasks, timeout=_FINISH_SECONDS)
+def _other_tasks() -> set[asyncio.Future[Any]]:
+    return {task for task in asyncio.all_tasks() if task is not asyncio.current_task()}

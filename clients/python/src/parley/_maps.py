@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 from typing import Any, AsyncIterator, Callable
 
 from ._changes import Change, Changes
@@ -139,8 +138,11 @@ class Hold:
         self._is_released = True
         for held in self._values:
             held.cancel()
-        with contextlib.suppress(asyncio.TimeoutError):
-            await asyncio.wait_for(self._wait_for_end(), self._access.timeout)
+        ending = asyncio.create_task(self._wait_for_end())
+        try:
+            await asyncio.wait([ending], timeout=self._access.timeout)
+        finally:
+            ending.cancel()
 
     async def _wait_for_end(self) -> None:
         for held in self._values:
