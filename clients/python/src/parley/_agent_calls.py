@@ -18,22 +18,23 @@ async def call_agent(connection: Connection, what: str, key: LaneKey, size: int,
     if may_repeat is set.
     """
     loop = asyncio.get_running_loop()
-    while True:
-        lane = await connection.wait_for_capacity(what, key, size, deadline, quiet=False)
-        session = lane.session
-        ref, answer = begin(lane)
-        try:
-            return await answer
-        except asyncio.CancelledError:
-            session.cancel(ref)
-            raise
-        except Lost as lost:
-            if lost.written and not may_repeat:
-                raise failure(UNREACHABLE, what, UNKNOWN, f"the connection to the agent closed: {session.ended.result()}") from None
-        except Error as e:
-            e.outcome = e.outcome or NOT_DELIVERED  # a call that the agent rejects has no effect
-            if e.code != UNREACHABLE or loop.time() + 2 * MIN_BACKOFF >= deadline:
+    with connection.calls:
+        while True:
+            lane = await connection.wait_for_capacity(what, key, size, deadline, quiet=False)
+            session = lane.session
+            ref, answer = begin(lane)
+            try:
+                return await answer
+            except asyncio.CancelledError:
+                session.cancel(ref)
                 raise
-            await asyncio.wait([session.ended], timeout=MIN_BACKOFF)  # the agent is stopping
-        if not connection.is_open and key[0] == "job":
-            raise Error("canceled", f"{what} failed: the client was closed", UNKNOWN)
+            except Lost as lost:
+                if lost.written and not may_repeat:
+                    raise failure(UNREACHABLE, what, UNKNOWN, f"the connection to the agent closed: {session.ended.result()}") from None
+            except Error as e:
+                e.outcome = e.outcome or NOT_DELIVERED  # a call that the agent rejects has no effect
+                if e.code != UNREACHABLE or loop.time() + 2 * MIN_BACKOFF >= deadline:
+                    raise
+                await asyncio.wait([session.ended], timeout=MIN_BACKOFF)  # the agent is stopping
+            if connection.calls.is_closed and key[0] == "job":
+                raise Error("canceled", f"{what} failed: the client was closed", UNKNOWN)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import functools
+import math
 from datetime import datetime
 from typing import TYPE_CHECKING, Any, AsyncGenerator, Callable, Generator, Iterable, Literal, Mapping, Sequence, overload
 
@@ -90,6 +91,7 @@ class Client:
         self._map_operations: set[MapOperation] = set()  # the watches and holds
         self._receiver_error: Error | None = None
         self._stops = 0
+        self._stop_deadline = math.inf  # when the grace of a stopped serve expires
         self._stopped: asyncio.Event | None = None  # set only while serve runs
 
     def __await__(self) -> Generator[Any, None, Client]:
@@ -252,9 +254,10 @@ class Client:
         form = template(kind, node, topic, timeout, True, more) if more else plain_template(kind, node, topic, timeout, True)
         lane = self._connection.lane_with_capacity((kind, node), len(body))
         if lane is None:
-            lane = await self._connection.wait_for_capacity(
-                f"{kind} on {topic}", (kind, node), len(body), _after(timeout), quiet=True, has_own_timeout=limit is not DEFAULT_TIMEOUT,
-            )
+            with self._connection.calls:
+                lane = await self._connection.wait_for_capacity(
+                    f"{kind} on {topic}", (kind, node), len(body), _after(timeout), quiet=True, has_own_timeout=limit is not DEFAULT_TIMEOUT,
+                )
         if lane.session.send_quiet(lane, form, body):
             await asyncio.sleep(0)
 
@@ -379,7 +382,7 @@ class Client:
         """Run until SIGTERM, Ctrl-C or a call to stop, and then drain gracefully.
 
         Running handlers are canceled when grace expires, or on a second signal or call to stop. Two signals within half
-        a second count as one.
+        a second count as one. The client stays open, and a later close waits for calls only within the same limits.
 
         This also returns when no listener, subscription, watch or held key remains, and raises the error of one that
         has failed permanently. It raises TimeoutError if all slots of a listener are occupied by handlers that have not
@@ -388,12 +391,16 @@ class Client:
         self._check_caller("serve")
         grace = time_limit("grace", grace)
         self._stopped = asyncio.Event()
+        self._stop_deadline = math.inf
         loop = asyncio.get_running_loop()
         try:
             with stop_on_signals(lambda: loop.call_soon_threadsafe(self.stop)):
                 if self._has_work() and not self._stops and not self._receiver_error:
                     await self._stopped.wait()
+                deadline = _after(grace)
                 await self.drain(grace)
+                if self._stops:
+                    self._stop_deadline = deadline if self._stops == 1 else _after(0)
         finally:
             self._stopped = None
             self._stops = 0
@@ -429,10 +436,13 @@ class Client:
         await _wait_for_end(receivers, None)
 
     async def close(self, grace: Timeout = None) -> None:
-        """Drain the handlers, flush, and disconnect. Calls in flight and subscriptions without a handler are canceled.
+        """Drain the handlers, wait for the calls that were sent to the agent or are queued for it, flush, and disconnect.
 
-        After grace, flushing continues only while the agent is responsive. If on_error is not set, this raises the same
-        errors as flush.
+        Handlers can make calls until they have finished, and later calls fail. Subscriptions without a handler, watches,
+        waits for jobs and calls that are waiting for an absent agent are canceled.
+
+        When grace expires, the remaining handlers and calls are canceled, and flushing continues only while the agent is
+        responsive. If on_error is not set, this raises the same errors as flush.
         """
         if self._connection.is_forked:
             return
@@ -442,16 +452,19 @@ class Client:
         try:
             self._cancel(r for r in self._receivers if isinstance(r, Subscription))
             await self.drain(grace)
+            await asyncio.sleep(0)  # a task that was created just before close has not sent its call yet
+            await self._connection.finish_calls(min(deadline, self._stop_deadline) - _after(0))
             if session := self._connection.session:
                 await session.confirm_all(deadline - _after(0))
         finally:
+            self._stop_deadline = math.inf
             self._cancel(self._receivers)
             await self._connection.close()
         if not self._has_on_error:
             self._connection.raise_quiet_failure()
 
     async def _abort(self, is_failure: bool) -> None:
-        """Close without waiting for handlers, and without raising an error that would hide the application's own.
+        """Close without waiting for handlers or calls, and without raising an error that would hide the application's own.
         After a failure, flush only briefly.
         """
         if self._connection.is_forked:

@@ -11,6 +11,7 @@ import weakref
 from collections import deque
 from typing import Any, Callable, Protocol, Sequence
 
+from ._active_calls import ActiveCalls
 from ._arguments import FOREVER_SECONDS, Timeout, call_timeout, require_plain
 from ._dialer import MIN_BACKOFF, Dialer, jittered
 from ._errors import NOT_DELIVERED, UNKNOWN, UNREACHABLE, Error, ErrorLog, failure, log
@@ -62,6 +63,7 @@ class Connection:
         self._quiet_outcome = NOT_DELIVERED
         self._quiet_failures = 0
         self._raised_quiet_error: Error | None = None
+        self.calls = ActiveCalls()
         self.session: Session | None = None
         self.attachments: list[Attachment] = []
         self.node = ""
@@ -96,8 +98,15 @@ class Connection:
 
     def _start_keeper(self, session: Session | None) -> None:
         self._closed = self.is_forked  # a closed client may reconnect, for example once per test of an application
+        self.calls.is_closed = self._closed
         self._keeper = self._loop.create_task(self._keep(session), name="parley connection")
         _opened.add(self)
+
+    async def finish_calls(self, timeout: float) -> None:
+        """Refuse new calls, and wait for those that were sent to the agent or are queued for it. Waits for jobs fail."""
+        if self.session:
+            self.session.abandon_waits()
+            await self.calls.close(self.session.ended, timeout)
 
     async def close(self) -> None:
         self._end()
@@ -107,6 +116,7 @@ class Connection:
 
     def _end(self) -> None:
         self._closed = True
+        self.calls.is_closed = True
         if self.session:
             self.session.write_now()
             self.session.end("the client was closed")
@@ -253,7 +263,9 @@ class Connection:
         return None.
         """
         session = self.session
-        if session is None or size > session.message_bytes or self._waiters and key in self._waiters and not is_first:
+        if session is None or size > session.message_bytes:
+            return None
+        if not is_first and (self.calls.is_closed or key in self._waiters):
             return None
         window = session.window
         try:
@@ -267,7 +279,7 @@ class Connection:
         waiting.
         """
         session = self.session
-        if session is None or self._waiters or size > session.message_bytes:
+        if session is None or self._waiters or size > session.message_bytes or self.calls.is_closed:
             return None
         window = session.window
         lane = window.publishes
@@ -296,8 +308,8 @@ class Connection:
         try:
             if self.is_forked:
                 raise failure("usage", what, NOT_DELIVERED, _FORKED)
-            if not self.is_open:
-                raise failure("usage", what, NOT_DELIVERED, "the client is closed" if self._closed else self._outage)
+            if self.calls.is_closed or not self.is_open:
+                raise failure("usage", what, NOT_DELIVERED, "the client is closed" if self.calls.is_closed else self._outage)
             timer = self._loop.call_at(deadline + 0.001, woken.set)
             while not self._closed:
                 session = self.session
@@ -340,7 +352,7 @@ class Connection:
 
     async def wait_for_session(self, what: str) -> Session:
         self.require_own_loop()
-        if self.session:
+        if self.session and not self.calls.is_closed:
             return self.session
         deadline = asyncio.get_running_loop().time() + DEFAULT_TIMEOUT
         lane = await self.wait_for_capacity(what, ("listen", None), 0, deadline, quiet=True)
@@ -365,44 +377,45 @@ class Connection:
         maybe_handled_by = None  # the agent instance that received the call but did not answer
         namespace = "stored" if kind == "outbox" else "direct"
         key = f"{namespace} {node} {more['key']}" if more and "key" in more and "idempotent" not in more else None
-        while True:
-            try:
-                if lane is None or not lane.session.window.has_call_for(lane):
-                    lane = await self.wait_for_capacity(_describe(kind, node, topic), (kind, node), len(body), deadline, quiet=False)
-                    timeout = deadline - self._loop.time()
-                    more = more or {}  # keeps this timeout out of the cache
-                session = lane.session
-                scope = key_scope(session, kind, node) if key else ""
-                if key and (other := self._keys.used_elsewhere(key, scope)):
-                    reason = f"its idempotency key was used on {other}, and {scope} does not know it; a new key may create a duplicate"
-                    raise failure(_REPLACED, _describe(kind, node, topic), UNKNOWN, reason)
-                if maybe_handled_by and not _may_repeat(kind, more, maybe_handled_by == session.instance):
-                    raise Error(UNREACHABLE, "the agent has restarted, and no longer knows the idempotency key", NOT_DELIVERED)
-                if more is None:
-                    ref, answer = session.call(lane, plain_template(kind, node, topic, timeout, False), body, deadline)
-                else:
-                    ref, answer = session.call(lane, template(kind, node, topic, timeout, False, more), body, deadline)
+        with self.calls:
+            while True:
                 try:
-                    return await (self._keys.track(key, scope, answer) if key else answer)
-                except asyncio.CancelledError:
-                    session.cancel(ref)
-                    raise
-                except Error as e:
-                    if e.code != UNREACHABLE or e.outcome != NOT_DELIVERED or self._loop.time() + 2 * MIN_BACKOFF >= deadline:
+                    if lane is None or not lane.session.window.has_call_for(lane):
+                        lane = await self.wait_for_capacity(_describe(kind, node, topic), (kind, node), len(body), deadline, quiet=False)
+                        timeout = deadline - self._loop.time()
+                        more = more or {}  # keeps this timeout out of the cache
+                    session = lane.session
+                    scope = key_scope(session, kind, node) if key else ""
+                    if key and (other := self._keys.used_elsewhere(key, scope)):
+                        reason = f"its idempotency key was used on {other}, and {scope} does not know it; a new key may create a duplicate"
+                        raise failure(_REPLACED, _describe(kind, node, topic), UNKNOWN, reason)
+                    if maybe_handled_by and not _may_repeat(kind, more, maybe_handled_by == session.instance):
+                        raise Error(UNREACHABLE, "the agent has restarted, and no longer knows the idempotency key", NOT_DELIVERED)
+                    if more is None:
+                        ref, answer = session.call(lane, plain_template(kind, node, topic, timeout, False), body, deadline)
+                    else:
+                        ref, answer = session.call(lane, template(kind, node, topic, timeout, False, more), body, deadline)
+                    try:
+                        return await (self._keys.track(key, scope, answer) if key else answer)
+                    except asyncio.CancelledError:
+                        session.cancel(ref)
                         raise
-                    # The agent is shutting down, so wait for it to restart.
-                    await asyncio.wait([session.ended], timeout=MIN_BACKOFF)
-                except Lost as lost:
-                    if lost.written and not _may_repeat(kind, more, True):
-                        raise failure(UNREACHABLE, _describe(kind, node, topic), UNKNOWN, self._outage) from None
-                    if lost.written:
-                        maybe_handled_by = session.instance
-                lane = None
-            except Error as e:
-                if maybe_handled_by and e.outcome == NOT_DELIVERED:
-                    reason = f"the connection to the agent closed before the reply arrived, and the retry failed ({e.code})"
-                    raise failure(e.code, _describe(kind, node, topic), UNKNOWN, reason) from e
-                raise
+                    except Error as e:
+                        if e.code != UNREACHABLE or e.outcome != NOT_DELIVERED or self._loop.time() + 2 * MIN_BACKOFF >= deadline:
+                            raise
+                        # The agent is shutting down, so wait for it to restart.
+                        await asyncio.wait([session.ended], timeout=MIN_BACKOFF)
+                    except Lost as lost:
+                        if lost.written and not _may_repeat(kind, more, True):
+                            raise failure(UNREACHABLE, _describe(kind, node, topic), UNKNOWN, self._outage) from None
+                        if lost.written:
+                            maybe_handled_by = session.instance
+                    lane = None
+                except Error as e:
+                    if maybe_handled_by and e.outcome == NOT_DELIVERED:
+                        reason = f"the connection to the agent closed before the reply arrived, and the retry failed ({e.code})"
+                        raise failure(e.code, _describe(kind, node, topic), UNKNOWN, reason) from e
+                    raise
 
 
 _opened: weakref.WeakSet[Connection] = weakref.WeakSet()

@@ -120,19 +120,21 @@ class Job:
 
     async def _ask(self, method: str, timeout: float, fields: Frame, waits: bool = False) -> Result:
         loop = asyncio.get_running_loop()
+        what = f"{method}() of the job {self.id}"
         end = loop.time() + timeout
         deadline = max(end, loop.time() + _CONNECT_SECONDS) if waits else end
 
         def begin(lane: Lane[Session]) -> tuple[int, asyncio.Future[Result]]:
             session = lane.session
             self._check_agent(session)
+            if waits and self._connection.calls.is_closed:  # the client started to close while this call was queued
+                raise Error("canceled", f"{what} failed: the client was closed")
             left = duration(min(end - loop.time(), LONGEST_CALL_SECONDS))
             form = call_template("job", options(id=self.id, timeout=left, wait=waits, **fields))
             return session.call_outside_window(form, deadline) if waits else session.call(lane, form, b"", deadline)
 
         try:
-            return await call_agent(self._connection, f"{method}() of the job {self.id}", ("job", None), 0, deadline, begin,
-                                    may_repeat=method != "retry")
+            return await call_agent(self._connection, what, ("job", None), 0, deadline, begin, may_repeat=method != "retry")
         except Error as e:
             if "action" not in fields:
                 drop_outcome(e)  # NOT_DELIVERED would invite the caller to store the job again

@@ -48,14 +48,15 @@ class Map:
     async def list(self, prefix: str = "") -> dict[str, Any]:
         """Return the keys that start with prefix and their values, sorted by key."""
         changes = Changes(self._access, "map_list", prefix)
-        await changes.begin()
         found: dict[str, Any] = {}
         try:
-            while change := await changes.next():
-                if change.error:
-                    raise change.error
-                found.pop(change.key, None)  # after a reconnect, use the order of the latest snapshot
-                found[change.key] = change.value
+            with self._access.connection.calls:
+                await changes.begin()
+                while change := await changes.next():
+                    if change.error:
+                        raise change.error
+                    found.pop(change.key, None)  # after a reconnect, use the order of the latest snapshot
+                    found[change.key] = change.value
         finally:
             changes.cancel()
         for key in changes.unconfirmed:

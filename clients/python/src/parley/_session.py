@@ -294,6 +294,12 @@ class Session:
         self._calls[self._last_ref] = (answer, None, 0, deadline)
         return self._last_ref, answer
 
+    def abandon_waits(self) -> None:
+        """Fail the calls that wait for a job, as if the session had closed."""
+        for answer, lane, _, _ in self._calls.values():
+            if lane is None and not answer.done():
+                answer.set_exception(Lost(True))
+
     def cancel(self, ref: int) -> None:
         self.write(frame("cancel", ref=ref))
 

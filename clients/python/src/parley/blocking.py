@@ -263,7 +263,7 @@ class Client:
             engine.loop.run(engine.client.drain(grace))
 
     def close(self, grace: Timeout = None) -> None:
-        """Drain the handlers, flush, and disconnect. Calls in flight and subscriptions without a handler are canceled.
+        """Drain the handlers, wait for the calls that were sent to the agent or are queued for it, flush, and disconnect.
 
         See parley.Client.close.
         """
