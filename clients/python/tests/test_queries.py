@@ -10,6 +10,7 @@ import secrets
 import subprocess
 import tempfile
 from typing import Any, AsyncIterator, Callable
+from unittest import mock
 
 import parley
 from agents import LIMIT, TOKEN, Agent, AsyncCase, Gate, Machine, until, wait_for
@@ -18,6 +19,8 @@ from parley import HANDLER_FAILED, NOT_DELIVERED, UNKNOWN, NodeResult
 MIB = 1 << 20
 BINARY = bytes(range(256)) * (MIB // 256)
 SKIPPED = ("canceled", NOT_DELIVERED)
+MAYBE_ASKED = ("agent_unreachable", UNKNOWN)
+NOT_ASKED = ("agent_unreachable", NOT_DELIVERED)
 TIMEOUTS = (0.25, 1, 4, 16)  # a busy machine may miss a short timeout, so a test tries longer ones
 
 
@@ -84,11 +87,6 @@ class QueryCase(AsyncCase):
         gate.opened.set()
         await self.client.request(node, self.topic, "later", timeout=LIMIT)
         self.assertEqual([m.text for m in gate.began], ["later"])
-
-    def shrink_window(self) -> None:
-        """Shrink the window to fit only one body of 1 MiB. Filling the real window would take 16 agents."""
-        assert self.client._connection.session
-        self.client._connection.session.window.free_bytes = MIB * 3 // 2
 
 
 class Queries(QueryCase):
@@ -186,12 +184,6 @@ class Queries(QueryCase):
         self.assertEqual(await summaries(results), [("b", "ok"), ("d", SKIPPED)])
         await self.assert_not_asked("d", d)
 
-    async def test_fail_fast_skips_requests_that_wait_for_the_window(self) -> None:
-        await self.echo("cd")
-        self.shrink_window()
-        results = await summaries(self.query(bytes(MIB), fail_fast=True))
-        self.assertEqual(results, [("b", ("no_listener", NOT_DELIVERED)), ("c", SKIPPED), ("d", SKIPPED)])
-
     async def test_leaving_the_loop(self) -> None:
         await self.echo("b")
         c, d = await self.gates("cd")
@@ -201,13 +193,46 @@ class Queries(QueryCase):
         await self.assert_not_asked("d", d)
         self.assertFalse(c.cancelled)
 
-    async def test_client_closes(self) -> None:
+    async def test_close_lets_running_requests_finish(self) -> None:
+        b, c, d = await self.gates("bcd")
+        results = self.query(parallel=2)
+        first = asyncio.ensure_future(results.__anext__())
+        await until(lambda: b.began and c.began)
+        closing = asyncio.create_task(self.client.close())
+        await until(lambda: self.client._connection.calls.is_closed)
+        b.opened.set()
+        self.assertEqual(summary(await first), ("b", "ok"))
+        c.opened.set()
+        await asyncio.wait_for(closing, LIMIT)
+        self.assertEqual(await summaries(results), [("c", "ok"), ("d", SKIPPED)])
+        await self.fails(collect(self.query()), "usage", NOT_DELIVERED)
+
+    async def test_grace_of_close_expires(self) -> None:
         gate, = await self.gates("b")
-        self.shrink_window()
-        results = asyncio.create_task(summaries(self.query(bytes(MIB), parallel=2)))
+        results = asyncio.create_task(summaries(self.query(parallel=1)))
         await until(lambda: gate.began)
-        await self.client.close()
-        self.assertEqual(sorted(await results), [("b", ("agent_unreachable", UNKNOWN)), ("c", SKIPPED), ("d", ("usage", NOT_DELIVERED))])
+        await self.client.close(0)
+        self.assertEqual(await results, [("b", MAYBE_ASKED), ("c", NOT_ASKED), ("d", NOT_ASKED)])
+
+    async def test_blocking_loop_closes_its_client(self) -> None:
+        await self.echo("bcd")
+
+        def close_early() -> list[tuple[str, object]]:
+            results = []
+            with parley.blocking.connect(agent="a") as client:
+                unstarted = client.request_all(self.topic, to="*")
+                for result in client.request_all(self.topic, "ok", to="@role=web", parallel=1, timeout=LIMIT):
+                    results.append(summary(result))
+                    client.close()
+            self.assertRaisesRegex(parley.UsageError, "closed", list, unstarted)
+            return results
+
+        self.assertEqual(await asyncio.to_thread(close_early), [("b", "ok"), ("c", SKIPPED), ("d", SKIPPED)])
+
+    async def test_agent_without_queries(self) -> None:
+        assert self.client._connection.session
+        self.client._connection.session.version = 8
+        await self.fails(collect(self.query()), "agent_too_old", NOT_DELIVERED)
 
     async def test_blocking_client(self) -> None:
         await self.echo("b")
@@ -227,23 +252,13 @@ class Queries(QueryCase):
         results = await asyncio.to_thread(lambda: [summary(r) for r in client.request_all(self.topic, [1], to="*", parallel=1, timeout=LIMIT)])
         self.assertEqual(results, [("a", ("no_listener", NOT_DELIVERED)), ("b", "[1]"), ("c", "[1]"), ("d", "[1]")])
         self.assertRaises(parley.UsageError, client.request_all, self.topic, to="")
-        self.assertRaises(parley.UsageError, client.request_all, self.topic, to="*", headers={f"h{i}": "x" for i in range(16)})
+        self.assertRaises(parley.UsageError, list, client.request_all(self.topic, to="*", headers={f"h{i}": "x" for i in range(16)}))
         self.assertRaises(parley.NoReceiverError, list, client.request_all(self.topic, to="@nobody", timeout=LIMIT))
 
-    async def test_large_bodies_exceed_the_window(self) -> None:
-        await self.echo("abcd")
-        for results in await asyncio.gather(*(collect(self.query(BINARY, to="*")) for _ in range(8))):
-            self.assertEqual(sorted(r.node for r in results if r.reply and r.reply.body == BINARY), list("abcd"))
-
-    async def test_waiting_for_the_window_is_not_part_of_the_timeout(self) -> None:
-        await self.gates("b")
-        await self.echo("cd")
-        self.shrink_window()
-        for timeout in TIMEOUTS:
-            with contextlib.suppress(parley.TimeoutError):
-                if [r.node for r in await collect(self.query(BINARY, timeout=timeout)) if r.reply] == ["c", "d"]:
-                    return
-        self.fail("c and d did not answer")
+    async def test_queries_beyond_the_agents_limit_wait(self) -> None:
+        await self.echo("b")
+        for result, in await asyncio.gather(*(collect(self.query(BINARY, to="b")) for _ in range(20))):
+            self.assertTrue(result.reply and result.reply.body == BINARY)
 
 
 class Faults(QueryCase):
@@ -272,23 +287,36 @@ class Faults(QueryCase):
         self.fail("c and d did not answer")
 
     async def test_agent_dies(self) -> None:
+        await self.echo("b")
+        gate, = await self.gates("c")
+        unread = self.query(to="b,d", parallel=1)
+        await unread.__anext__()
+        running = asyncio.create_task(summaries(self.query(parallel=1)))
+        await until(lambda: gate.began)
+        self.agents["a"].kill()
+        self.assertEqual(await running, [("b", "ok"), ("c", MAYBE_ASKED), ("d", NOT_ASKED)])
+        self.assertEqual(await summaries(unread), [("d", NOT_ASKED)])
+
+    async def test_agent_hangs(self) -> None:
+        await self.echo("b")
         for timeout in TIMEOUTS:
             results = self.query(parallel=1, timeout=timeout)
             with contextlib.suppress(parley.TimeoutError):
-                await results.__anext__()
-                break
-        self.agents["a"].kill()
-        await until(lambda: not self.client.connected)
-        self.assertEqual(await summaries(results), [(node, ("agent_unreachable", NOT_DELIVERED)) for node in "cd"])
+                if (await results.__anext__()).reply:
+                    break
+        self.agents["a"].freeze()
+        self.addCleanup(self.agents["a"].thaw)
+        with mock.patch.multiple("parley._session", PROBE_SECONDS=0.001, FROZEN_SECONDS=0):
+            self.assertEqual(await summaries(results), [("c", ("timeout", UNKNOWN)), ("d", ("timeout", NOT_DELIVERED))])
 
-    async def test_agent_restarts(self) -> None:
-        gate, = await self.gates("b")
-        await self.echo("cd")
-        self.shrink_window()
-        results = asyncio.create_task(collect(self.query(BINARY, parallel=2, wait=True)))
-        await until(lambda: gate.began)
+    async def test_query_that_has_not_started_survives_a_restart(self) -> None:
+        await self.echo("b")
+        session = self.client._connection.session
+        self.agents["a"].freeze()
+        results = asyncio.create_task(summaries(self.query(to="@" + self.topic, wait=True)))
+        await until(lambda: session and session._receivers)
         self.agents["a"].kill()
         self.agents["a"].flags = ("--join", self.agents["b"].info()["addr"])
         self.agents["a"].start()
-        outcomes = sorted((r.node, r.error and r.error.outcome) for r in await results)
-        self.assertEqual(outcomes, [("b", UNKNOWN), ("c", None), ("d", None)])
+        await self.clients["b"].listen("other", print, group=self.topic)
+        self.assertEqual(await results, [("b", "ok")])

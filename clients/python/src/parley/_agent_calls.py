@@ -1,4 +1,4 @@
-"""Calls that the local agent answers itself, about maps, jobs, members and query audiences."""
+"""Calls that the local agent answers itself, about maps, jobs and members."""
 
 from __future__ import annotations
 

@@ -154,6 +154,9 @@ class Client:
 
         Leaving the loop cancels the running requests, but a handler that has started runs to its end. If you keep a
         reference to the iterator, call its aclose method.
+
+        The agent runs the query, so the query stops if the connection breaks. The nodes that may have been asked then
+        have the outcome UNKNOWN, and the others NOT_DELIVERED.
         """
         more = message_options(headers, ttl, key, wait=wait, idempotent=idempotent)
         return Query(self._connection, to, topic, encode_body(body, self._encode), timeout, more, parallel, fail_fast, alive).results()
@@ -439,7 +442,7 @@ class Client:
         """Drain the handlers, wait for the calls that were sent to the agent or are queued for it, flush, and disconnect.
 
         Handlers can make calls until they have finished, and later calls fail. Subscriptions without a handler, watches,
-        waits for jobs and calls that are waiting for an absent agent are canceled.
+        waits for jobs and calls that are waiting for an absent agent are canceled. A query starts no further request.
 
         When grace expires, the remaining handlers and calls are canceled, and flushing continues only while the agent is
         responsive. If on_error is not set, this raises the same errors as flush.

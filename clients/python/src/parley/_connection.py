@@ -12,7 +12,7 @@ from collections import deque
 from typing import Any, Callable, Protocol, Sequence
 
 from ._active_calls import ActiveCalls
-from ._arguments import FOREVER_SECONDS, Timeout, call_timeout, require_plain
+from ._arguments import Timeout, call_timeout, require_plain
 from ._dialer import MIN_BACKOFF, Dialer, jittered
 from ._errors import NOT_DELIVERED, UNKNOWN, UNREACHABLE, Error, ErrorLog, failure, log
 from ._frames import DEFAULT_TIMEOUT, plain_template, template
@@ -285,19 +285,12 @@ class Connection:
         lane = window.publishes
         return lane if lane.bytes + size + OVERHEAD <= window.free_bytes else None
 
-    async def wait_for_window(self, what: str, key: LaneKey, size: int, timeout: float) -> Lane[Session]:
-        """Wait until a lane has capacity for a call whose timeout has not started. timeout limits only the wait for a
-        session.
-        """
-        deadline = asyncio.get_running_loop().time() + timeout
-        return await self.wait_for_capacity(what, key, size, deadline, quiet=False, outage_timeout=timeout)
-
     async def wait_for_capacity(self, what: str, key: LaneKey, size: int, deadline: float, quiet: bool,
-                                has_own_timeout: bool = False, outage_timeout: float | None = None) -> Lane[Session]:
+                                has_own_timeout: bool = False) -> Lane[Session]:
         """Wait in the lane's queue until the lane has capacity.
 
         For a quiet message, deadline applies only while there is no session, or if has_own_timeout is set and the
-        agent is frozen. With outage_timeout, the wait fails only if a session is missing for that long.
+        agent is frozen.
         """
         self.require_own_loop()
         woken = asyncio.Event()
@@ -313,11 +306,6 @@ class Connection:
             timer = self._loop.call_at(deadline + 0.001, woken.set)
             while not self._closed:
                 session = self.session
-                if outage_timeout is not None:
-                    now = self._loop.time()
-                    deadline = now + FOREVER_SECONDS if session else min(deadline, now + outage_timeout)
-                    timer.cancel()
-                    timer = self._loop.call_at(deadline + 0.001, woken.set)
                 if session and size > session.message_bytes:
                     raise failure("too_large", what, NOT_DELIVERED, f"{size} bytes is too large; the limit is {session.message_bytes}")
                 if self._loop.time() >= deadline:
@@ -363,15 +351,12 @@ class Connection:
             for woken in queue:
                 woken.set()
 
-    async def call(self, kind: str, node: str | None, topic: str, body: bytes, limit: Timeout, more: dict[str, Any] | None,
-                   lane: Lane[Session] | None = None) -> Result:
-        """Make a call and return its result, retrying after a lost session if that is safe. Pass lane if
-        wait_for_window has just returned it.
-        """
+    async def call(self, kind: str, node: str | None, topic: str, body: bytes, limit: Timeout, more: dict[str, Any] | None) -> Result:
+        """Make a call and return its result, retrying after a lost session if that is safe."""
         timeout = DEFAULT_TIMEOUT if limit is DEFAULT_TIMEOUT else call_timeout(limit)
         loop = asyncio.get_running_loop()
         deadline = loop.time() + timeout
-        lane = lane or self.lane_with_capacity((kind, node), len(body))
+        lane = self.lane_with_capacity((kind, node), len(body))
         if lane and loop is not self._loop:
             self.require_own_loop()
         maybe_handled_by = None  # the agent instance that received the call but did not answer

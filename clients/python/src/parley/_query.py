@@ -1,37 +1,28 @@
-"""Queries, which send a request to many nodes. Both clients use this scheduler."""
+"""Queries, which send a request to many nodes. The agent schedules the requests, and the client reports their results."""
 
 from __future__ import annotations
 
 import asyncio
-import secrets
 from collections import deque
 from dataclasses import dataclass
 from typing import Any, AsyncGenerator, Sequence, Union
 
-from ._agent_calls import call_agent
 from ._arguments import Timeout, call_timeout, duration, text, wrong
 from ._connection import Connection
-from ._errors import NOT_DELIVERED, UNKNOWN, Error, failure
-from ._frames import call_template, options, template
-from ._messages import Reply
-from ._session import Frame, Result, Session
-from ._window import Lane
+from ._dialer import MIN_BACKOFF
+from ._errors import NOT_DELIVERED, UNKNOWN, UNREACHABLE, Error, decode_error, failure
+from ._frames import frame, options
+from ._messages import Message, Reply
+from ._session import SILENT, Frame, Result, Session
 
 Target = Union[str, Sequence[str]]
 
-_DEFAULT_PARALLEL = 32
 _MAX_PARALLEL = 1024
-
-_QUERY_HEADER = "parley-query"  # lets a handler outlive the request's timeout
-_QUERY_TOPIC = "$query"  # returns the state of that handler
-_MAX_HEADERS = 16
-_MAX_HEADER_BYTES = 8192
-_POLL_INTERVAL = 0.25
-_MIN_POLL_TIMEOUT = 5.0
+_QUERY_VERSION = 9  # the first protocol version with the query frame
 
 
 def _target(to: Target) -> str | None:
-    """Return the "to" field of the audience frame, which is None for all nodes. The agent validates the names."""
+    """Return the "to" field of the query frame, which is None for all nodes. The agent validates the names."""
     if to == "*":
         return None
     given = [to] if isinstance(to, str) else to
@@ -39,14 +30,6 @@ def _target(to: Target) -> str | None:
     if not names or "" in names or len(names) > 1 and any(name.startswith("@") for name in names):
         raise wrong("to", to, 'a group such as "@workers" or "@role=web", node names, or "*" for all nodes')
     return ",".join(names)
-
-
-def _with_query_header(fields: Frame, query_id: str) -> Frame:
-    headers = {**fields.get("headers", {}), _QUERY_HEADER: query_id}
-    size = sum(len(f"{name}{value}".encode(errors="replace")) for name, value in headers.items())
-    if len(headers) > _MAX_HEADERS or size > _MAX_HEADER_BYTES:
-        raise Error("usage", "the headers leave no room for the one that marks a query; use fewer or shorter headers", NOT_DELIVERED)
-    return {**fields, "headers": headers}
 
 
 @dataclass(frozen=True)
@@ -61,35 +44,32 @@ class NodeResult:
 class Query:
     """One run of request_all. The constructor validates the arguments in any thread, and the methods run in the event loop."""
 
-    _finished: asyncio.Queue[asyncio.Task[Any]]  # created with the audience, because Python 3.9 binds it to the current loop
+    _changed: asyncio.Event  # created in the event loop, because Python 3.9 binds it to the current one
 
     def __init__(self, connection: Connection, to: Target, topic: str, body: bytes, timeout: Timeout, fields: Frame,
                  parallel: int | None, fail_fast: bool, alive: bool) -> None:
-        self._to = _target(to)
+        target = _target(to)
         if parallel is not None and (isinstance(parallel, bool) or not isinstance(parallel, int) or not 1 <= parallel <= _MAX_PARALLEL):
             raise wrong("parallel", parallel, f"an int from 1 to {_MAX_PARALLEL}")
         for name, switch in (("fail_fast", fail_fast), ("alive", alive)):
             if switch and switch is not True:
                 raise wrong(name, switch, "True or False")
-        self._timeout = call_timeout(timeout)
-        template("request", "", topic, self._timeout, False, fields)  # a frame that cannot be encoded fails the whole query
         self._connection = connection
-        self._topic = topic
+        self._what = f"request to {target or 'all nodes'}"
         self._body = body
-        self._id = secrets.token_hex(13)
-        self._fields = _with_query_header(fields, self._id)
-        self._parallel = parallel or _DEFAULT_PARALLEL
-        self._keeps_slots = parallel is not None
-        self._fail_fast = fail_fast
-        self._alive = bool(alive)
+        self._timeout = call_timeout(timeout)
+        self._fields = options(to=target, topic=text("topic", topic), timeout=duration(self._timeout), parallel=parallel,
+                               fail_fast=fail_fast or None, alive=alive or None, **fields)
 
-        self._has_audience = False
-        self._unreached: deque[NodeResult] = deque()
-        self._pending: deque[str] = deque()  # nodes that have not been given a slot yet
-        self._slots: set[asyncio.Task[NodeResult]] = set()  # the requests whose results have not been returned
-        self._unsent: dict[str, asyncio.Task[NodeResult]] = {}  # requests that have a slot, but are waiting for the session's window
-        self._watchers: set[asyncio.Task[None]] = set()  # each keeps the slot of a node whose handler may still be running
-        self._stop_reason = ""
+        self._receiving: asyncio.Task[None] | None = None
+        self._session: Session | None = None  # set while the agent has the query
+        self._ref = 0
+        self._arrival: asyncio.Future[Any] | None = None  # resolved by the next frame
+        self._askable = 0  # the number of nodes that the agent may have asked
+        self._held_seq: int | None = None  # of the result that the application is processing
+        # The agent's slots bound the bodies in both queues.
+        self._frames: deque[Result] = deque()
+        self._results: deque[tuple[NodeResult, int | None]] = deque()
 
     async def results(self) -> AsyncGenerator[NodeResult, None]:
         try:
@@ -99,117 +79,126 @@ class Query:
             self.cancel()
 
     async def next(self) -> NodeResult | None:
-        """Return the next result, or None after the last.
+        """Return the next result, or None after the last. The node of the previous result keeps its slot until this call."""
+        if not self._receiving:
+            self._changed = asyncio.Event()
+            self._receiving = asyncio.create_task(self._receive(), name="parley query")
+            self._receiving.add_done_callback(lambda _: self._changed.set())
+        self._grant(self._held_seq, 1)
+        while not self._results and not self._receiving.done():
+            self._changed.clear()
+            await self._changed.wait()
+        return self.take()
 
-        Only this method fills free slots, so a request's successor cannot start before the caller has processed its result.
-        """
-        if not self._has_audience:
-            await self._find_audience()
-        if self._unreached:
-            return self._unreached.popleft()
-        while self._slots or self._has_more():
-            while self._has_more() and len(self._slots) + len(self._watchers) < self._parallel:
-                self._start(self._pending.popleft())
-            task = await self._finished.get()
-            if task in self._watchers:
-                self._watchers.remove(task)
-                continue
-            self._slots.remove(task)
-            if not (task.cancelled() and task in self._unsent.values()):
-                result: NodeResult = task.result()
-                if self._keeps_slots and result.error and result.error.outcome == UNKNOWN and self._has_more():
-                    self._watch(result.node)
-                return result
-        self._pending.extendleft(reversed(self._unsent))
-        self._unsent.clear()
-        if not self._pending:
-            return None
-        node = self._pending.popleft()
-        return NodeResult(node, None, failure("canceled", f"request to {node}", NOT_DELIVERED, f"not sent: {self._stop_reason}"))
+    def take(self) -> NodeResult | None:
+        """Return a result that has already arrived. If none is left, the query must have finished."""
+        if self._results:
+            result, self._held_seq = self._results.popleft()
+            return result
+        if not self._receiving:
+            raise failure("usage", self._what, NOT_DELIVERED, "the client is closed")
+        self._receiving.result()  # raises the failure of the whole query
+        return None
 
     def cancel(self) -> None:
         """Cancel the running requests. The caller must not call next afterwards."""
-        for task in (*self._slots, *self._watchers):
-            task.cancel()
+        if self._receiving:
+            self._receiving.cancel()
 
-    def _has_more(self) -> bool:
-        return bool(self._pending) and not self._stop_reason
+    def _grant(self, seq: int | None, slots: int) -> None:
+        """Answer seq, which lets the agent ask as many more nodes as there are slots."""
+        if seq and self._session and not self._session.ended.done() and not self._connection.calls.is_closed:
+            self._session.write(frame("answer", ref=self._ref, seq=seq))
+            self._askable += slots
 
-    async def _find_audience(self) -> None:
+    def _drain(self) -> None:
+        if self._session:
+            self._session.write(frame("drain", ref=self._ref))
+
+    def _detach(self) -> None:
+        if self._session:
+            self._session.cancel(self._ref)  # has no effect on a query that has finished
+            self._session.detach(self._ref)
+            self._session = None
+
+    async def _receive(self) -> None:
+        """Run the query without waiting for the application, whose loop may close the client and thus wait for the query."""
+        calls = self._connection.calls
+        try:
+            with calls:
+                session, attached = await self._open()
+                self._grant(attached["seq"], attached["parallel"])
+                with calls.on_close(self._drain):
+                    await self._receive_replies(session, attached["audience"])
+        finally:
+            self._detach()
+
+    async def _open(self) -> tuple[Session, Frame]:
+        """Send the query until an agent accepts it. That is safe, because no request starts before "attached" is answered."""
         loop = asyncio.get_running_loop()
         deadline = loop.time() + self._timeout
-        what = f"request to {self._to or 'all nodes'}"
-
-        def begin(lane: Lane[Session]) -> tuple[int, asyncio.Future[Result]]:
-            session = lane.session
+        while True:
+            session = (await self._connection.wait_for_capacity(self._what, ("query", None), 0, deadline, quiet=True)).session
+            if session.version < _QUERY_VERSION:
+                raise failure("agent_too_old", self._what, NOT_DELIVERED, "the agent is too old to run queries; upgrade Parley and restart the agent")
             if len(self._body) > session.message_bytes:
-                raise failure("too_large", what, NOT_DELIVERED, f"{len(self._body)} bytes is too large; the limit is {session.message_bytes}")
-            fields = options(to=self._to, topic=self._topic, wait=self._fields.get("wait"), alive=self._alive or None,
-                             timeout=duration(deadline - loop.time()))
-            return session.call(lane, call_template("audience", fields), b"", deadline)
+                raise failure("too_large", self._what, NOT_DELIVERED, f"{len(self._body)} bytes is too large; the limit is {session.message_bytes}")
+            self._ref = session.attach(self, "query", self._fields, self._body)
+            self._session = session
+            try:
+                fields, _ = await self._next_frame(session)
+            except Error as e:
+                error, is_full = failure(e.code, self._what, NOT_DELIVERED, e), False
+            else:
+                if fields["type"] == "attached":
+                    return session, fields
+                error, is_full = decode_error({**fields["error"], "outcome": NOT_DELIVERED}), "window_full" in fields
+            self._detach()
+            if not is_full and error.code != UNREACHABLE or loop.time() + 2 * MIN_BACKOFF >= deadline:
+                raise error
+            await asyncio.wait([session.ended], timeout=MIN_BACKOFF)
 
+    async def _receive_replies(self, session: Session, audience: Frame) -> None:
+        nodes = audience.get("nodes", [])
+        missing = dict.fromkeys([*sorted(audience.get("unreached", ())), *nodes])
         try:
-            result, _ = await call_agent(self._connection, what, ("audience", None), 0, deadline, begin, may_repeat=True)
+            while missing:
+                fields, body = await self._next_frame(session)
+                del missing[fields["node"]]
+                self._results.append((_node_result(fields, body), fields.get("seq")))
+                self._changed.set()
         except Error as e:
-            if e.outcome in (None, NOT_DELIVERED):
-                raise
-            # No request has been sent yet, whatever happened to this call.
-            raise Error(e.code, e.message.replace(f"({e.outcome})", f"({NOT_DELIVERED})", 1), NOT_DELIVERED) from None
-        self._has_audience = True
-        self._finished = asyncio.Queue()
-        self._pending.extend(result["audience"].get("nodes", ()))
-        for node, cause in sorted(result["audience"].get("unreached", {}).items()):
-            error = failure(cause.get("code", "internal"), f"request to {node}", cause["outcome"], cause["error"])
-            self._unreached.append(self._failed(node, error))
+            maybe_asked = set(nodes[:self._askable])
+            for node in missing:
+                error = failure(e.code, f"request to {node}", UNKNOWN if node in maybe_asked else NOT_DELIVERED, e)
+                self._results.append((NodeResult(node, None, error), None))
 
-    def _start(self, node: str) -> None:
-        task = asyncio.create_task(self._request(node), name="parley query")
-        task.add_done_callback(self._finished.put_nowait)
-        self._slots.add(task)
-        self._unsent[node] = task
+    async def _next_frame(self, session: Session) -> Result:
+        """Return the agent's next frame. Raise Error if the session closes or the agent hangs."""
+        if not self._frames:
+            self._arrival = session.ended.get_loop().create_future()
+            done, _ = await asyncio.wait([self._arrival, session.ended], timeout=self._timeout, return_when=asyncio.FIRST_COMPLETED)
+            # A healthy query is silent for longer while it waits for a handler or for the application.
+            if not done and not await session.wait_while_alive(self._arrival):
+                raise Error("timeout", SILENT)
+        if not self._frames:
+            raise Error(UNREACHABLE, f"the connection to the agent closed: {session.ended.result()}")
+        return self._frames.popleft()
 
-    def _watch(self, node: str) -> None:
-        task = asyncio.create_task(self._await_end(node), name="parley query")
-        task.add_done_callback(self._finished.put_nowait)
-        self._watchers.add(task)
+    # Callbacks from Session.
 
-    async def _await_end(self, node: str) -> None:
-        """Wait until the handler at node has finished. Stop the query if the node cannot confirm that."""
-        timeout = max(self._timeout, _MIN_POLL_TIMEOUT)
-        try:
-            while True:
-                _, state = await self._connection.call("request", node, _QUERY_TOPIC, self._id.encode(), timeout, None)
-                if state != b"running":
-                    break
-                await asyncio.sleep(_POLL_INTERVAL)
-        except Error as e:
-            cause = e.message
-        else:
-            if state in (b"succeeded", b"failed"):
-                return
-            cause = "it has no record of the handler, perhaps because it has restarted or lost its listener"
-        self._stop(f"the query stopped because it cannot tell whether {node} has finished: {cause}")
+    def on_message(self, message: Message) -> None:
+        raise ValueError("a message for a query")
 
-    async def _request(self, node: str) -> NodeResult:
-        connection = self._connection
-        try:
-            lane = await connection.wait_for_window(f"request to {node}", ("request", node), len(self._body), self._timeout)
-            del self._unsent[node]
-            result, body = await connection.call("request", node, self._topic, self._body, self._timeout, self._fields, lane)
-        except Error as e:
-            self._unsent.pop(node, None)
-            e.outcome = e.outcome or NOT_DELIVERED  # the agent has refused the call itself, as it does while it is joining
-            return self._failed(node, e.with_traceback(None))  # the traceback's reference cycle would keep a large output in memory
-        return NodeResult(node, Reply(result.get("node", node), body), None)
+    def on_frame(self, fields: Frame, body: bytes) -> None:
+        if fields["type"] in ("attached", "fault", "reply"):
+            self._frames.append((fields, body))
+            if self._arrival and not self._arrival.done():
+                self._arrival.set_result(None)
 
-    def _failed(self, node: str, error: Error) -> NodeResult:
-        """Return the result for a failure. With fail_fast, stop the query now, because the caller may read other results first."""
-        if self._fail_fast:
-            self._stop(f"the query stopped after {node} failed")
-        return NodeResult(node, None, error)
 
-    def _stop(self, reason: str) -> None:
-        if not self._stop_reason:
-            self._stop_reason = reason
-            for task in self._unsent.values():
-                task.cancel()
+def _node_result(fields: Frame, body: bytes) -> NodeResult:
+    node = fields["node"]
+    if "error" in fields:
+        return NodeResult(node, None, decode_error(fields["error"], body=body))
+    return NodeResult(node, Reply(node, body), None)

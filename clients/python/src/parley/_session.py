@@ -82,12 +82,12 @@ class Session:
         self._greeted = asyncio.Event()  # set by the welcome frame, or when the session closes
         self.ended: asyncio.Future[str] = self._loop.create_future()  # with the reason
         self.refusal: Error | None = None  # the agent's error for a frame that makes it close the session
+        self.version = 0  # of the protocol
         self.node = ""
         self.instance = ""
         self.shared_outbox = ""
         self.message_bytes = 0
 
-        self._is_too_old = False
         self._output: list[bytes] = []
         self._unprobed_bytes = 0
         self._last_ref = 0
@@ -113,7 +113,7 @@ class Session:
         finally:
             if not self.instance:
                 self._link.abort()
-        if self._is_too_old:
+        if self.instance and self.version < _MIN_VERSION:
             self.end("it is too old")
             raise too_old()
         if self.ended.done():
@@ -187,7 +187,7 @@ class Session:
             self.probe()
             left = PROBE_SECONDS
 
-    async def _wait_while_alive(self, answer: asyncio.Future[Any]) -> bool:
+    async def wait_while_alive(self, answer: asyncio.Future[Any]) -> bool:
         """Wait for an answer that has no deadline, or for the session to close. Return False if the agent stops
         answering probes.
 
@@ -210,7 +210,7 @@ class Session:
         """
         flush = self._loop.create_task(self.window.flush())
         try:
-            if not await self._wait_while_alive(flush):
+            if not await self.wait_while_alive(flush):
                 self.end("it is not responding, and the program is exiting")
         finally:
             flush.cancel()
@@ -459,7 +459,7 @@ class Session:
     def _welcome(self, fields: Frame) -> None:
         limits = fields["limits"]
         self.window = Window(self, limits, self._owner.quiet_failed)
-        self._is_too_old = fields.get("version", 0) < _MIN_VERSION
+        self.version = fields.get("version", 0)
         self.node = fields["node"]
         self.instance = fields["instance"]
         self.shared_outbox = fields.get("shared_outbox", "")

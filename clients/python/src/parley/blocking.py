@@ -11,7 +11,7 @@ exception is a call that returns because its timeout expired while the agent was
 with the code "lagged". Use confirm=True or flush to detect failures in the agent. A program that exits without close is
 flushed, and that flush gives up on an unresponsive agent after about 6 seconds.
 
-Each call switches threads twice, so use the asyncio client for thousands of messages per second.
+Each call switches threads twice. Concurrent calls share some of that cost, but the asyncio client is always cheaper.
 """
 
 from __future__ import annotations
@@ -191,8 +191,12 @@ class Client:
 
     def _results(self, engine: Engine, query: Query) -> Generator[NodeResult, None, None]:
         """Yield the results of a query. As a method, the generator keeps the client from being garbage collected."""
+        def take_after_close() -> NodeResult | None:
+            engine.loop.stop()  # waits until the loop's thread has stored the last results
+            return query.take()
+
         try:
-            while result := engine.loop.run(query.next()):
+            while result := engine.loop.run(query.next(), if_stopped=take_after_close):
                 yield result
         finally:
             engine.loop.soon(query.cancel)
