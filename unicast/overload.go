@@ -8,10 +8,10 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/limit/overload"
 	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/unicast/internal/jobs"
-	"github.com/parley-mesh/parley/unicast/internal/wait"
 )
 
 // This file connects the Messenger to package overload: it selects the calls that may be shed, and reports those that were.
@@ -37,7 +37,7 @@ func isTooLate(slots *jobs.Slots, env *codec.Envelope) bool {
 
 // callContext is the context of a received call. It provides the caller's deadline to the queues inside the Handler.
 type callContext struct {
-	wait.Lazy
+	await.Lazy
 	roundTrip time.Duration
 	neverShed bool
 }

@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/sp"
-	"github.com/parley-mesh/parley/unicast/internal/wait"
 )
 
 // Plain controls whether a Messenger accepts messages from SP programs that are not nodes, such as nanomsg and
@@ -55,7 +55,7 @@ func (p *plainEndpoints) listen() error {
 // onRequest answers a plain request. SP cannot express a failure, so a request that was not
 // handled gets no reply.
 func (p *plainEndpoints) onRequest(ctx context.Context, in sp.Inbound) []byte {
-	waiting := &wait.Lazy{Parent: ctx, Until: time.Now().Add(plainWait)}
+	waiting := &await.Lazy{Parent: ctx, Until: time.Now().Add(plainWait)}
 	defer waiting.Stop()
 	reply, ok := p.receive(ctx, waiting, codec.KindRequest, p.requests, &in)
 	if ok && reply == nil {

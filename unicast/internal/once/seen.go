@@ -11,8 +11,8 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/limit/lru"
-	"github.com/parley-mesh/parley/unicast/internal/wait"
 )
 
 // A receiver remembers the last 32,768 IDs from each of 32,768 sender instances. A sender's pushes and each of its
@@ -89,7 +89,7 @@ const runningLists = 64
 
 // A Run is a Send or Request that is being handled. It may be reused after Finish.
 type Run struct {
-	Context *wait.Lazy // the handler's context
+	Context *await.Lazy // the handler's context
 
 	seq     uint64
 	w       *window // the sender's window
@@ -415,7 +415,7 @@ func (s *Seen) StopOrphans(lookup func(name string) (instance uint64, failed boo
 	return gone, busy
 }
 
-func (w *window) runs() (all []*wait.Lazy) {
+func (w *window) runs() (all []*await.Lazy) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for _, e := range w.running {

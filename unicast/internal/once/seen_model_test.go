@@ -11,9 +11,9 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/testutil/property"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
-	"github.com/parley-mesh/parley/unicast/internal/wait"
 )
 
 // modelSenders is the limit of senders in the model. It is small, so that evictions are cheap.
@@ -71,7 +71,7 @@ func newSeenMachine() *seenMachine {
 }
 
 func newRun() *Run {
-	return &Run{Context: &wait.Lazy{Parent: context.Background(), Until: time.Now().Add(24 * time.Hour)}}
+	return &Run{Context: &await.Lazy{Parent: context.Background(), Until: time.Now().Add(24 * time.Hour)}}
 }
 
 func isClosed(done <-chan struct{}) bool {

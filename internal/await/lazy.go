@@ -1,4 +1,4 @@
-package wait
+package await
 
 import (
 	"context"
