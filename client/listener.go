@@ -134,7 +134,7 @@ func (l *Listener) handlerTimeout() time.Duration { return cmp.Or(l.opts.Timeout
 // nextMessageID returns an ID for a published message. Its calls are not concurrent.
 func (l *Listener) nextMessageID() string {
 	l.lastID++
-	return l.idPrefix + strconv.FormatUint(l.lastID, 10)
+	return string(strconv.AppendUint(append(make([]byte, 0, 32), l.idPrefix...), l.lastID, 10))
 }
 
 // Shutdown stops the listener gracefully. The node leaves the listener's groups, and the handler finishes the

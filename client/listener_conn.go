@@ -172,7 +172,9 @@ func (c *connection) dispatch(f *frame.FromAgent) {
 
 func (c *connection) newTask(f *frame.FromAgent) *task {
 	in := &f.Message
-	t := &task{conn: c, seq: f.Seq, lane: in.Lane, expires: in.Expires, wantsReply: in.Kind == api.KindRequest || in.WantsResult}
+	t := taskPool.Get().(*task)
+	t.conn, t.seq, t.lane, t.expires = c, f.Seq, in.Lane, in.Expires
+	t.wantsReply = in.Kind == api.KindRequest || in.WantsResult
 	t.message = Message{
 		ID: in.ID, Kind: in.Kind, From: in.From, Proven: in.Proven, Topic: in.Topic, Group: in.Group,
 		Headers: in.Headers.Map(), Body: in.Body, JobID: in.JobID, Attempt: in.Attempt,

@@ -8,6 +8,7 @@ import (
 	"runtime/debug"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/parley-mesh/parley/internal/await"
@@ -73,6 +74,8 @@ type task struct {
 
 	isOverdue, isStuck, hasReturned bool
 }
+
+var taskPool = sync.Pool{New: func() any { return new(task) }}
 
 func (t *task) isMessage() bool { return t.kind == messageTask }
 
@@ -177,6 +180,10 @@ func (l *Listener) work() {
 		switch t.kind {
 		case messageTask:
 			l.handle(t)
+			if l.isSubscription { // no job or watchdog refers to its tasks
+				*t = task{}
+				taskPool.Put(t)
+			}
 		case gapTask:
 			l.reportGap(t.missed)
 		case markTask:
@@ -234,11 +241,7 @@ func newHandlerContext(deadline time.Time) (context.Context, context.CancelCause
 	if deadline.IsZero() {
 		return ctx, cancel
 	}
-	ctx, stop := context.WithDeadline(ctx, deadline)
-	return ctx, func(cause error) {
-		cancel(cause)
-		stop()
-	}
+	return &await.Lazy{Parent: ctx, Until: deadline}, cancel // canceling its parent also stops its timer
 }
 
 func (l *Listener) reportGap(missed int) {

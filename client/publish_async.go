@@ -24,6 +24,7 @@ import (
 // Flush, it waits for as long as ctx allows and the agent responds. An error means that this message was not sent.
 func (c *Client) PublishAsync(ctx context.Context, topic string, body []byte, opts ...CallOption) error {
 	m := newOutgoing(api.KindPublish, "", topic, body)
+	defer m.release()
 	if err := m.prepare(opts); err != nil {
 		return publicError(ctx, err)
 	}

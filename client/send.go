@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"sync"
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/control/agentconn"
@@ -15,13 +16,17 @@ import (
 // to is the name of a node, or a group such as "@workers" or "@role=web", in which case one free member receives the
 // message. The body of any message can be up to 1 MiB.
 func (c *Client) Send(ctx context.Context, to, topic string, body []byte, opts ...CallOption) error {
-	_, err := c.deliver(ctx, newOutgoing(api.KindSend, to, topic, body), opts)
+	m := newOutgoing(api.KindSend, to, topic, body)
+	defer m.release()
+	_, err := c.deliver(ctx, m, opts)
 	return err
 }
 
 // Request is like [Client.Send], but returns the handler's reply.
 func (c *Client) Request(ctx context.Context, to, topic string, body []byte, opts ...CallOption) ([]byte, error) {
-	r, err := c.deliver(ctx, newOutgoing(api.KindRequest, to, topic, body), opts)
+	m := newOutgoing(api.KindRequest, to, topic, body)
+	defer m.release()
+	r, err := c.deliver(ctx, m, opts)
 	if err != nil {
 		return nil, err
 	}
@@ -31,7 +36,9 @@ func (c *Client) Request(ctx context.Context, to, topic string, body []byte, opt
 // Push sends a message without waiting for its handler. It returns when the agent has queued the message, which is
 // lost if either node crashes. Consecutive pushes to one node arrive in order.
 func (c *Client) Push(ctx context.Context, to, topic string, body []byte, opts ...CallOption) error {
-	_, err := c.deliver(ctx, newOutgoing(api.KindPush, to, topic, body), opts)
+	m := newOutgoing(api.KindPush, to, topic, body)
+	defer m.release()
+	_, err := c.deliver(ctx, m, opts)
 	return err
 }
 
@@ -80,6 +87,7 @@ func (c *Client) BroadcastTo(ctx context.Context, group, topic string, body []by
 }
 
 func (c *Client) broadcast(ctx context.Context, m *outgoing, opts []CallOption) (Receipt, error) {
+	defer m.release()
 	result, err := c.deliver(ctx, m, opts)
 	r := result.Receipt
 	return Receipt{Receivers: r.Members, Handled: r.Handled, Failed: failures(r.Failed, api.Missed(r.Unreached, m.Alive))}, err
@@ -91,7 +99,9 @@ func (c *Client) broadcast(ctx context.Context, m *outgoing, opts []CallOption) 
 //
 // Each call takes a round trip to the agent. To publish many messages from one goroutine, use [Client.PublishAsync].
 func (c *Client) Publish(ctx context.Context, topic string, body []byte, opts ...CallOption) (Receipt, error) {
-	result, err := c.deliver(ctx, newOutgoing(api.KindPublish, "", topic, body), opts)
+	m := newOutgoing(api.KindPublish, "", topic, body)
+	defer m.release()
+	result, err := c.deliver(ctx, m, opts)
 	p := result.Published
 	return Receipt{
 		Receivers: p.Nodes + p.Groups, Handled: p.Handled, Failed: failures(p.Failed),
@@ -112,7 +122,18 @@ func failures(sets ...map[string]api.Failure) (errs map[string]error) {
 }
 
 func newOutgoing(kind, to, topic string, body []byte) *outgoing {
-	return &outgoing{Kind: kind, Node: to, Topic: topic, Body: body}
+	m := outgoingPool.Get().(*outgoing)
+	m.Kind, m.Node, m.Topic, m.Body = kind, to, topic, body
+	return m
+}
+
+// An outgoing is large and, because options get a pointer to it, cannot be on the stack.
+var outgoingPool = sync.Pool{New: func() any { return new(outgoing) }}
+
+// release lets m be reused. Calling it is optional.
+func (m *outgoing) release() {
+	*m = outgoing{}
+	outgoingPool.Put(m)
 }
 
 func (c *Client) deliver(ctx context.Context, m *outgoing, opts []CallOption) (r api.Result, err error) {

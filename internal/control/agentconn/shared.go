@@ -62,7 +62,7 @@ func (s *SharedSession) close() {
 }
 
 func (s *SharedSession) read() error {
-	frames := frame.NewReader(s.conn.in)
+	frames := frame.NewReader(s.conn.stream)
 	var f frame.FromAgent
 	for {
 		if err := frames.ReadAgent(&f); err != nil {

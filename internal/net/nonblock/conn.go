@@ -58,9 +58,9 @@ func Wrap(conn net.Conn) *Conn {
 	return c
 }
 
-// Local prepares a connection between two processes of one machine for high throughput. It returns the quickest reader
-// for conn, and the result of Wrap.
-func Local(conn net.Conn) (io.Reader, *Conn) {
+// Local prepares a connection between two processes of one machine for high throughput. It returns the quickest way to
+// read and write conn, and the result of Wrap.
+func Local(conn net.Conn) (io.ReadWriter, *Conn) {
 	if unix, ok := conn.(*net.UnixConn); ok {
 		_ = unix.SetWriteBuffer(1 << 20) // only an optimization
 	}
