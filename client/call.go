@@ -47,10 +47,7 @@ func (c *Client) await(ctx context.Context, unsent string, try attempt) error {
 	waiting, cancel := untilClosed(ctx, c.accepting)
 	defer cancel()
 	return c.callError(ctx, agentconn.Reconnect(waiting, func(func()) (bool, error) {
-		session, err := c.link.Session(waiting)
-		if f, ok := errors.AsType[*api.Fault](err); ok {
-			f.Outcome = unsent
-		}
+		session, err := c.link.Session(waiting, unsent)
 		if err == nil {
 			err = try(ctx, session)
 		}

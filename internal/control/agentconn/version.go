@@ -27,7 +27,7 @@ func (c *Client) checkVersion(ctx context.Context) error {
 	if c.isSupported.Load() {
 		return nil
 	}
-	s, err := c.openSession(ctx)
+	s, err := c.openSession(ctx, "")
 	if err == nil {
 		s.close(0)
 	} else if errors.Is(err, errTooOld) {
