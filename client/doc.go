@@ -25,7 +25,8 @@
 // The deadline of a call's context covers the whole call, including the receiver's handler. If the context has no
 // deadline, [Config.Timeout] applies, which is 5 seconds by default. The exceptions are the calls whose purpose is to
 // wait: [Client.Listen], [Client.Subscribe], [Client.Events], [Client.WaitJob], [Client.JobResult], [Map.Watch] and
-// the Shutdown methods wait for as long as their context allows. [Client.RequestAll] has a timeout for each node.
+// the Shutdown methods wait for as long as their context allows. So do [Client.PublishAsync] and [Client.Flush] while
+// the agent responds. [Client.RequestAll] has a timeout for each node.
 //
 // # Errors
 //

@@ -90,6 +90,17 @@ func ExampleClient_Subscribe() {
 	// Output: orders.paid 17
 }
 
+func ExampleClient_PublishAsync() {
+	ctx, c := context.Background(), connect()
+	defer c.Close()
+
+	for i := range 1000 {
+		check(c.PublishAsync(ctx, "readings", fmt.Append(nil, i)))
+	}
+	check(c.Flush(ctx))
+	// Output:
+}
+
 // A worker runs a background job, and the producer waits for the result.
 func ExampleClient_Put() {
 	ctx, c := context.Background(), connect()

@@ -120,8 +120,8 @@ func (c *Client) Listen(ctx context.Context, pattern string, h Handler, opts ...
 // Subscribe starts to handle the messages that any node publishes with a topic that matches pattern. It returns when
 // all publishers know about the subscription, and is otherwise like [Client.Listen].
 //
-// An error from h is logged, and is also reported to a publisher that uses [Acked]. A subscription that is too slow
-// misses messages instead of blocking the publishers; see [OnLagged].
+// An error from h is logged, and is also reported to a publisher that uses [Acked]. A slow subscription slows the
+// publishers down. It misses messages instead if it stalls, or would delay other subscribers; see [OnLagged].
 func (c *Client) Subscribe(ctx context.Context, pattern string, h func(ctx context.Context, m Message) error, opts ...ListenOption) (*Listener, error) {
 	if h == nil {
 		return nil, usage("cannot subscribe to %q: the handler is nil", pattern)

@@ -54,7 +54,7 @@ export class ByteBuffer {
 const BODY_END = Uint8Array.of(NEWLINE);
 
 /**
- * Appends a frame. The type must be the first field, which the agent's fast parser requires.
+ * Appends a frame. The agent parses it faster if the type is the first field.
  * @param {ByteBuffer} output
  * @param {Frame} fields
  * @param {Uint8Array} [body]

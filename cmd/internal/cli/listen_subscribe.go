@@ -26,8 +26,8 @@ Without --group you can give several patterns, and a message that matches more t
 delivered once.
 
 Once "subscribed" is printed, every publisher knows the subscription. Messages from one
-publisher arrive in order. A subscriber that falls 8 MiB behind loses the oldest messages,
-and is told how many.
+publisher arrive in order. A subscriber that falls 8 MiB behind slows the publishers down. If
+it stalls or would delay other subscribers, it loses the oldest messages, and is told how many.
 
 With --group, subscribers with the same group name share the messages: each goes to one free
 member. A subscription group is not a @GROUP that "parley send" can address.
