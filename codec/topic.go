@@ -42,6 +42,9 @@ const (
 
 	// TopicFetchChanges fetches the changes to the receiver's subscriptions since revision Number.
 	TopicFetchChanges
+
+	// TopicFinalBatch is a TopicChainedBatch from a publisher that is shutting down, and so cannot wait for subscribers.
+	TopicFinalBatch
 )
 
 // The values of Number in TopicFetch and TopicLease.
@@ -73,6 +76,7 @@ const (
 //	call  version:1 op:1 from:8 to:8 number:8, and for
 //	      TopicJob              run*
 //	      TopicChainedBatch     previous:8 run*
+//	      TopicFinalBatch       the same
 //	      TopicFetchChanges     newcomers:1 lease-ms:4
 //	run   kind:1 topic:text headers ack:v after:v through:v [stamp:8] count:4 (length:v body)*
 //
@@ -98,7 +102,7 @@ func (c TopicCall) Append(dst []byte) []byte {
 	}
 	dst = append64(append(dst, Version, byte(c.Op)), c.From, c.To, c.Number)
 	switch c.Op {
-	case TopicChainedBatch:
+	case TopicChainedBatch, TopicFinalBatch:
 		dst = append64(dst, c.Previous)
 	case TopicFetchChanges:
 		dst = append(dst, flagIf(c.Newcomers, 1))
@@ -117,7 +121,7 @@ func ParseTopicCall(b []byte) (TopicCall, error) {
 		c.Timeout = time.Duration(c.To>>32) * time.Millisecond
 		c.To = uint64(uint32(c.To))
 		c.Runs = r.rest()
-	case TopicChainedBatch:
+	case TopicChainedBatch, TopicFinalBatch:
 		c.Previous = r.uint(8)
 		c.Runs = r.rest()
 	case TopicFetchChanges:

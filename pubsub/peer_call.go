@@ -29,6 +29,7 @@ type run struct {
 	codec.TopicRun
 	from    string
 	arrived time.Time
+	isFinal bool    // it came in a TopicFinalBatch
 	since   uint64  // orders the instances of the publishing node; later instances have larger values
 	result  *result // set only for an Acked message
 

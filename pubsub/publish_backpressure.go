@@ -265,8 +265,8 @@ func (x *publisher) roundTripToLocked(p *peer) time.Duration {
 }
 
 // anotherKeepsUpLocked reports whether a receiver on route other than slow is keeping up, and would be delayed if
-// Publish waited. Local subscriptions count only against slow subscribers, because otherwise a low-bandwidth link would
-// never apply backpressure.
+// Publish waited. Local subscriptions, and group members on slow itself, count only against slow subscribers, because
+// otherwise a low-bandwidth link would never apply backpressure.
 func (x *publisher) anotherKeepsUpLocked(slow *peer, route *route) bool {
 	counts := func(p *peer) bool { return p != slow && (p.instance != x.self() || slow.isHeld()) }
 	for _, p := range route.peers {
@@ -276,7 +276,7 @@ func (x *publisher) anotherKeepsUpLocked(slow *peer, route *route) bool {
 	}
 	for _, g := range route.groups {
 		q := x.groups[g.name]
-		if slices.ContainsFunc(g.members, counts) && (q == nil || q.fullest() < x.cfg.QueueBytes/8) {
+		if (slow.isHeld() || slices.ContainsFunc(g.members, counts)) && (q == nil || q.fullest() < x.cfg.QueueBytes/8) {
 			return true
 		}
 	}

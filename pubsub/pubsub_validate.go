@@ -27,10 +27,7 @@ func CheckPattern(p string) error {
 
 // CheckTopic validates a topic and returns the error that Publish would return, which matches [ErrInvalid].
 func CheckTopic(topic string) error {
-	err := checkText(topic)
-	if err == nil && strings.ContainsAny(topic, "*>#+") && strings.Contains(pattern.Translate(topic), "*") {
-		err = errors.New("wildcards are for subscribers; publish to a single topic")
-	}
+	err := cmp.Or(checkText(topic), pattern.CheckNoWildcard(topic))
 	if err != nil {
 		return fmt.Errorf("topic %.80q is %w: %w", topic, ErrInvalid, err)
 	}

@@ -209,9 +209,13 @@ func (s *Subscription) wake() {
 }
 
 func (s *Subscription) push(r *run) {
+	limit := s.t.cfg.QueueBytes
+	if r.isFinal {
+		limit *= finalQueues
+	}
 	s.mu.Lock()
 	s.noteStartedLocked(r.arrived)
-	s.shrinkLocked(s.t.cfg.QueueBytes - r.cost())
+	s.shrinkLocked(limit - r.cost())
 	s.queue = append(s.queue, r)
 	s.pushed++
 	s.bytes += r.cost()

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 	"github.com/parley-mesh/parley/unicast"
 )
@@ -20,6 +21,10 @@ const (
 	// maxHold is how long a node holds a batch before it rejects the batch with errHeld. That tells the publisher, well
 	// within its stallTime, that the node is working.
 	maxHold = 400 * time.Millisecond
+
+	// finalQueues is how many times its usual size a queue may reach with the batches of a publisher that is shutting
+	// down. That fits the publisher's own queue, and the messages that were waiting for it.
+	finalQueues = 3
 )
 
 var errHeld = fmt.Errorf("%w: %s", unicast.ErrBusy, wiretext.CatchingUp)
@@ -45,7 +50,7 @@ func (x *subscriber) awaitRoomLocked(ctx context.Context, f *feed, c *peerCall, 
 	for _, r := range c.runs {
 		size += r.maxCost()
 	}
-	if x.memory.Held()+size <= x.cfg.QueueBytes { // no queue can be full
+	if c.Op == codec.TopicFinalBatch || x.memory.Held()+size <= x.cfg.QueueBytes { // no queue can be full
 		return nil
 	}
 	for end := arrived.Add(maxHold); ; {

@@ -48,11 +48,12 @@ func TestPublisherWaitsForASubscriberThatKeepsReading(t *testing.T) {
 
 // However long the flood lasts, a slow subscriber delays the others once, by about MaxLag.
 func TestSlowSubscriberDelaysOthersOnlyBriefly(t *testing.T) {
-	for name, c := range map[string]struct{ quickNode, quickTopic, group string }{
+	for name, c := range map[string]struct{ quickNode, quickTopic, quickGroup, group string }{
 		"same node":                {quickNode: "b", quickTopic: "t"},
 		"same node, another topic": {quickNode: "b", quickTopic: "other"},
 		"another node":             {quickNode: "c", quickTopic: "t"},
 		"the publisher's node":     {quickNode: "a", quickTopic: "t"},
+		"a group on the same node": {quickNode: "b", quickTopic: "t", quickGroup: "workers"},
 		"a slow group":             {quickNode: "a", quickTopic: "t", group: "workers"},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -61,7 +62,7 @@ func TestSlowSubscriberDelaysOthersOnlyBriefly(t *testing.T) {
 				a, b := w.node("a"), w.node("b")
 				quickNode := map[string]*pubsub.Topics{"a": a.Topics, "b": b.Topics, "c": w.node("c").Topics}[c.quickNode]
 				var quick, slow recorder
-				q, err := quickNode.Subscribe(c.quickTopic, quick.handle)
+				q, err := quickNode.Subscribe(c.quickTopic, quick.handle, pubsub.Group(c.quickGroup))
 				w.must(err)
 				w.must(q.Known(w.Context()))
 				s := w.subscribe(b, "t", slow.after(200*time.Millisecond), pubsub.Group(c.group))
@@ -122,5 +123,20 @@ func TestTryPublishFailsInsteadOfWaiting(t *testing.T) {
 		w.must(a.Topics.Flush(w.within(time.Hour)))
 		w.must(s.Drain(w.within(time.Hour)))
 		w.equal("handled", len(got.all()), published)
+	})
+}
+
+func TestStoppingPublisherHandsOverItsQueue(t *testing.T) {
+	simulate(t, func(w *world) {
+		w.limits.QueueBytes = 32 << 10
+		a := w.node("a")
+		var got recorder
+		s := w.subscribe(w.node("b"), "t", got.after(time.Second))
+		for range 100 {
+			w.publish(a, "t", kilobyte)
+		}
+		w.must(a.Topics.Drain(w.within(time.Second)))
+		w.must(s.Drain(w.within(time.Hour)))
+		w.equal("handled and missed", []any{len(got.all()), s.Missed()}, "[100 0]")
 	})
 }

@@ -25,6 +25,14 @@ func Check(p string) error {
 	return nil
 }
 
+// CheckNoWildcard returns an error if topic, to which a message is to be published, has a wildcard of any system.
+func CheckNoWildcard(topic string) error {
+	if strings.ContainsAny(topic, "*>#+") && strings.Contains(Translate(topic), "*") {
+		return errors.New("wildcards are for subscribers; publish to a single topic")
+	}
+	return nil
+}
+
 func Match(p, topic string) bool {
 	for {
 		literal, rest, star := strings.Cut(p, "*")

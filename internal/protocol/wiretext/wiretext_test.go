@@ -31,7 +31,7 @@ func TestTextsAreUnchanged(t *testing.T) {
 		{Forbidden, "its policy does not allow this node to send that", "unicast.outcome, api.reportsDenial, api.Job.isDenied"},
 		{KeyReused, "its idempotency key belongs to another message", "unicast.isKeyReused"},
 		{FailureMark, " [failure code=", "unicast.handlerError"},
-		{CatchingUp, "its subscribers are catching up", "pubsub.sender"},
+		{CatchingUp, "its subscribers are catching up", "pubsub.peerHeldBack"},
 		{NoFreeSlot, "no free slot", "the outbox of 0.2"},
 		{TargetDown, ", but nothing listens behind it: ", "netconn.refusal"},
 		{NoListenerForTopic, "no listener for topic ", "agent.peerNamesTopic"},
