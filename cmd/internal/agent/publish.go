@@ -93,6 +93,9 @@ func (n *Node) topicFault(ctx context.Context, op, outcome string, err error) *a
 		code = api.CodeBusy
 	case errors.Is(err, pubsub.ErrClosed):
 		return api.Stopping(outcome, err)
+	case op == api.KindPublish && errors.Is(err, context.DeadlineExceeded):
+		const why = "it timed out while it waited for slow subscribers or their nodes"
+		return api.Failed(api.CodeTimeout, outcome, op, why, api.Advise("retry with a longer %s, or check them with %s", api.OptionTimeout, api.Command("doctor")), err)
 	default:
 		return fault(ctx, senderOf(n.Cluster), op, api.SendOptions{}, err)
 	}

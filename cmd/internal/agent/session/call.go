@@ -61,7 +61,7 @@ func (s *session) deliver(f *frame.FromClient) error {
 	switch {
 	case d.Kind == api.KindSend, d.Kind == api.KindRequest:
 		go c.run(ctx, cancel, d)
-	case d.Kind == api.KindPublish && !s.lanes.publishes.isIdle(): // it follows the client's quiet publishes
+	case d.Kind == api.KindPublish && s.followsLane(d.Topic):
 		c.runInLane(ctx, cancel, d)
 	case d.Kind == api.KindBroadcast, s.isUnordered:
 		c.runInPool(ctx, cancel, d)

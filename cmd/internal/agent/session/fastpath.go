@@ -67,7 +67,7 @@ func (s *session) tryPush(d *api.Delivery) bool {
 // tryPublish completes c on the reading goroutine, if d is a plain publish that need not wait for anything.
 func (c *clientCall) tryPublish(d *api.Delivery) bool {
 	s, ref := c.session, c.ref
-	if d.Kind != api.KindPublish || d.HasOptions() || s.FastPath == nil || !s.lanes.publishes.isIdle() {
+	if d.Kind != api.KindPublish || d.HasOptions() || s.FastPath == nil || s.followsLane(d.Topic) {
 		return false
 	}
 	if s.Rights.IsScoped() { // the server removes other topics' names from the receipt
@@ -85,6 +85,16 @@ func (c *clientCall) tryPublish(d *api.Delivery) bool {
 		s.batch.Add(s.out)
 	}
 	return done
+}
+
+// followsLane reports whether a publish on topic must wait for earlier ones of the session.
+func (s *session) followsLane(topic string) bool {
+	if s.isUnordered {
+		return s.lanes.mayHaveTopic(topic)
+	}
+	s.lanes.mu.Lock()
+	defer s.lanes.mu.Unlock()
+	return s.lanes.publishes.state != laneIdle
 }
 
 func (c *clientCall) start(f *frame.FromClient, timeout time.Duration) bool {

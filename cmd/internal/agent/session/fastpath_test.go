@@ -160,6 +160,10 @@ func (d fakeFastPath) PushQuiet(ctx context.Context, _, _ string, _ codec.Header
 
 func (fakeFastPath) TryPush(node, _ string, _ []byte) bool { return node != "full" }
 
+func (fakeFastPath) TryPublish(context.Context, string, codec.Headers, []byte) (api.Published, bool, error) {
+	return api.Published{}, true, nil
+}
+
 // serveFastPath is serveFake with a fakeFastPath.
 func serveFastPath(t *testing.T, deliver deliverFunc) (p *peer, d fakeFastPath, end func() string) {
 	d = fakeFastPath{calls: make(chan wiring.Completion), quiet: make(chan context.Context)}
@@ -184,6 +188,30 @@ func TestHeadersAndOptionsTakeTheFastPath(t *testing.T) {
 }
 
 const helloUnordered = `{"type":"hello","raw":true,"unordered":true}`
+
+func TestPublishWaitsOnlyForTheQuietOnesThatItMustFollow(t *testing.T) {
+	for _, c := range []struct {
+		hello, topic string
+		waits        bool
+	}{{helloUnordered, "other", false}, {helloUnordered, "slow", true}, {hello, "other", true}} {
+		synctest.Test(t, func(t *testing.T) {
+			fast := fakeFastPath{quiet: make(chan context.Context)}
+			deliver := func(context.Context, api.Delivery) (api.Result, error) { return api.Result{}, nil }
+			p, _ := serveFakeWith(t, c.hello, deliver, func(cfg *session.Config) { cfg.FastPath = fast })
+			p.send(`{"type":"publish","topic":"slow"}`)
+			p.send(`{"type":"publish","ref":1,"topic":%q}`, c.topic)
+			go func() {
+				time.Sleep(time.Second)
+				<-fast.quiet
+			}()
+			began := time.Now()
+			p.expect(frame.TypeResult)
+			if waited := time.Since(began) > 0; waited != c.waits {
+				t.Errorf("%+v: waited is %v", c, waited)
+			}
+		})
+	}
+}
 
 func TestOnlyPlainUnorderedPushesTakeTheFastPath(t *testing.T) {
 	for name, c := range map[string]struct {

@@ -30,9 +30,16 @@ type lanes struct {
 	publishes *lane   // never removed from all, so its buffers are reused
 	kept      trimmer // frees the idle buffers of the publishes lane
 
+	// The topics of the quiet publishes since that lane was last idle.
+	topics    map[string]struct{}
+	lastTopic string
+
 	lost      int // failed messages that could not be reported, because the client had disconnected
 	firstLoss error
 }
+
+// maxTopics limits lanes.topics. At the limit, it stands for all topics.
+const maxTopics = 1024
 
 type laneKey struct{ kind, node string }
 
@@ -87,6 +94,7 @@ func (ls *lanes) init(s *session) {
 	ls.s = s
 	ls.memory = newShare(s.Memory.bodies)
 	ls.freed.L = &ls.mu
+	ls.topics = make(map[string]struct{})
 	ls.publishes = &lane{lanes: ls, key: laneOf(api.KindPublish, "")}
 	ls.kept = trimmer{mu: &ls.mu, trim: ls.publishes.trimLocked}
 	ls.all = map[laneKey]*lane{ls.publishes.key: ls.publishes}
@@ -137,6 +145,11 @@ func (ls *lanes) coveredLocked(flush *frame.FromClient) []*lane {
 
 // addJob queues a job that holds size bytes. The caller must have called work.begin.
 func (ls *lanes) addJob(key laneKey, size int, job func(*lane)) {
+	ls.addItem(key, item{job: job, size: size})
+}
+
+// addItem is like addJob. The topic of it is set for a quiet message.
+func (ls *lanes) addItem(key laneKey, it item) {
 	ls.mu.Lock()
 	defer ls.mu.Unlock()
 	for !ls.hasSpaceLocked() || ls.all[key] == nil && len(ls.all) > ls.s.Calls {
@@ -151,7 +164,10 @@ func (ls *lanes) addJob(key laneKey, size int, job func(*lane)) {
 		ls.s.work.extend()
 		l.setDueLocked()
 	}
-	l.addLocked(item{job: job, size: size})
+	if l == ls.publishes && it.topic != "" {
+		ls.noteTopicLocked(it.topic)
+	}
+	l.addLocked(it)
 }
 
 func (ls *lanes) addPublish(f *frame.FromClient, number uint64) error {
@@ -167,6 +183,7 @@ func (ls *lanes) addPublish(f *frame.FromClient, number uint64) error {
 		}
 		l.setDueLocked()
 	}
+	ls.noteTopicLocked(f.Topic)
 	l.waiting.bodies = append(l.waiting.bodies, f.Body...)
 	l.addLocked(item{topic: f.Topic, headers: f.Headers, size: len(f.Body), number: number})
 	return nil
@@ -204,10 +221,20 @@ func (l *lane) setDueLocked() {
 	l.s.batch.Add(l)
 }
 
-func (l *lane) isIdle() bool {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.state == laneIdle
+// noteTopicLocked records that a quiet publish on topic is about to be added.
+func (ls *lanes) noteTopicLocked(topic string) {
+	if topic != ls.lastTopic && len(ls.topics) < maxTopics {
+		ls.lastTopic = topic
+		ls.topics[topic] = struct{}{}
+	}
+}
+
+// mayHaveTopic reports whether a quiet publish on topic may still be waiting.
+func (ls *lanes) mayHaveTopic(topic string) bool {
+	ls.mu.Lock()
+	defer ls.mu.Unlock()
+	_, has := ls.topics[topic]
+	return has || len(ls.topics) == maxTopics
 }
 
 func (l *lane) addLocked(it item) {
@@ -262,7 +289,10 @@ func (l *lane) next(done laneBatch) (t laneBatch, ok bool) {
 		return t, true
 	}
 	l.state = laneIdle
-	if l != l.publishes {
+	if l == l.publishes {
+		clear(l.topics)
+		l.lastTopic = ""
+	} else {
 		delete(l.all, l.key)
 		l.freed.Signal()
 	}

@@ -26,13 +26,13 @@ func (s *session) deliverQuiet(f *frame.FromClient) error {
 	defer s.work.done() // addJob registers the lane in s.work before this runs
 	d.Body = bytes.Clone(d.Body)
 	read := time.Now()
-	s.lanes.addJob(laneOf(d.Kind, d.Node), len(d.Body), func(l *lane) {
+	s.lanes.addItem(laneOf(d.Kind, d.Node), item{topic: d.Topic, size: len(d.Body), job: func(l *lane) {
 		if d.Kind == api.KindPush {
 			l.push(&d, read, timeout, number)
 		} else {
 			l.sendQuiet(&d, time.Now(), timeout, number)
 		}
-	})
+	}})
 	return nil
 }
 
