@@ -31,7 +31,8 @@ type listener struct {
 	id       string
 	tasks    sync.WaitGroup
 
-	unflushed []uint64 // printed messages to answer after the next flush; bounded by the agent's window
+	unflushed []uint64  // printed messages to answer after the next flush; bounded by the agent's window
+	answered  time.Time // when they were last answered
 
 	reporting   sync.Mutex // keeps the reports in order
 	reported    *api.ListenerReport
@@ -52,7 +53,7 @@ type task struct {
 func newListener(r *Runner, source Source) *listener {
 	return &listener{
 		Runner: r, source: source, attached: make(chan struct{}), misreported: make(chan struct{}, 1),
-		running: make(map[uint64]task), printed: make(map[string]bool),
+		running: make(map[uint64]task), printed: make(map[string]bool), answered: time.Now(),
 	}
 }
 

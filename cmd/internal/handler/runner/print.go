@@ -2,12 +2,16 @@ package runner
 
 import (
 	"context"
+	"time"
 
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
 // This file implements the listener of a Runner without a command. A message counts as handled once its output has
 // been flushed.
+
+// maxAnswerDelay limits how long a slow reader of the output delays answers, because the agent takes silence for a stall.
+const maxAnswerDelay = 100 * time.Millisecond
 
 func (l *listener) print(ctx context.Context, seq uint64, m api.Message) error {
 	if seq != 0 {
@@ -19,6 +23,9 @@ func (l *listener) print(ctx context.Context, seq uint64, m api.Message) error {
 	l.finished.Add(1)
 	if l.cfg.Flush == nil {
 		return l.answerPrinted(ctx, nil)
+	}
+	if seq != 0 && time.Since(l.answered) > maxAnswerDelay {
+		return l.flush(ctx)
 	}
 	return nil
 }
@@ -39,7 +46,7 @@ func (l *listener) answerPrinted(ctx context.Context, failure error) error {
 			l.retry(ctx, "the reply", func(ctx context.Context) error { return l.send(ctx, seq, api.Answer{}) })
 		}
 	}
-	l.unflushed = l.unflushed[:0]
+	l.unflushed, l.answered = l.unflushed[:0], time.Now()
 	return failure
 }
 

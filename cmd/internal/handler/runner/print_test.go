@@ -43,6 +43,10 @@ func (s *script) Report(context.Context, string, api.ListenerReport) error {
 }
 
 func TestPrintedMessagesAreAnsweredAfterTheFlush(t *testing.T) {
+	synctest.Test(t, testAnswersAfterTheFlush)
+}
+
+func testAnswersAfterTheFlush(t *testing.T) {
 	message := func(seq uint64) api.ListenerEvent {
 		return api.ListenerEvent{Type: api.ListenerMessage, Seq: seq, Message: new(api.Message)}
 	}
@@ -65,6 +69,27 @@ func TestPrintedMessagesAreAnsweredAfterTheFlush(t *testing.T) {
 			t.Errorf("got %v after %q, want %q", err, s.steps, want)
 		}
 	}
+}
+
+// The agent stops waiting for a subscriber that does not answer, so a slow output must not postpone the answers until
+// the listener is idle.
+func TestSlowOutputIsAnsweredAsItProgresses(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		message := api.ListenerEvent{Type: api.ListenerMessage, Seq: 1, Message: new(api.Message)}
+		s := &script{records: []api.ListenerEvent{{Type: api.ListenerAttached}, message, message, {Type: api.ListenerEnd}}}
+		r := Start(Spec{}, Config{
+			Attached: func(string) {},
+			Flush:    func() error { return nil },
+			Print: func(api.Message) error {
+				time.Sleep(time.Second)
+				s.steps = append(s.steps, "print")
+				return nil
+			},
+		})
+		if err, want := r.Serve(t.Context(), s), []string{"print", "answer 1 true", "print", "answer 1 true"}; err != nil || !slices.Equal(s.steps, want) {
+			t.Errorf("got %v after %q, want %q", err, s.steps, want)
+		}
+	})
 }
 
 func TestRejectedReportIsSentAgain(t *testing.T) {
