@@ -7,12 +7,14 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 	"sync"
 
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/control/agentconn"
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/control/frame"
+	"github.com/parley-mesh/parley/internal/messaging/pattern"
 	"github.com/parley-mesh/parley/internal/text/display"
 )
 
@@ -20,19 +22,18 @@ import (
 // publishes far quicker. The message is sent at once and in order, and the caller may reuse body. Call [Client.Flush] or
 // [Client.Shutdown] to learn whether the messages were published. [Acked] is not allowed.
 //
-// PublishAsync blocks while 2 MiB of messages are unconfirmed, which is how slow subscribers slow the publisher down. Like
-// Flush, it waits for as long as ctx allows and the agent responds. An error means that this message was not sent.
+// PublishAsync blocks while 2 MiB of messages are unconfirmed, which is how slow subscribers slow the publisher down. The
+// messages of all topics share that limit and their order, whereas Publish waits only for those of its own topic. Like
+// Flush, PublishAsync waits for as long as ctx allows and the agent responds. An error means that this message was not
+// sent.
 func (c *Client) PublishAsync(ctx context.Context, topic string, body []byte, opts ...CallOption) error {
 	m := newOutgoing(api.KindPublish, "", topic, body)
 	defer m.release()
 	if err := m.prepare(opts); err != nil {
 		return publicError(ctx, err)
 	}
-	if m.Acked {
-		return publicError(ctx, m.rejected(errors.New("client.Acked waits for the subscribers, so use it with Publish")))
-	}
-	if len(body) > api.MaxMessage {
-		return publicError(ctx, withGoAdvice(api.TooLarge("the body", fmt.Sprintf("%d bytes", len(body)))))
+	if err := m.checkUnconfirmed(); err != nil {
+		return publicError(ctx, withGoAdvice(err))
 	}
 	session := c.link.Current()
 	if session == nil {
@@ -45,6 +46,22 @@ func (c *Client) PublishAsync(ctx context.Context, topic string, body []byte, op
 		}
 	}
 	return c.post(ctx, session, &m.Delivery)
+}
+
+// checkUnconfirmed makes the checks that Publish can leave to the agent.
+func (m *outgoing) checkUnconfirmed() error {
+	switch {
+	case m.Acked:
+		return m.rejected(errors.New("client.Acked waits for the subscribers, so use it with Publish"))
+	case len(m.Body) > api.MaxMessage:
+		return api.TooLarge("the body", fmt.Sprintf("%d bytes", len(m.Body)))
+	case m.Topic == "" || m.Topic[0] == '$' || strings.TrimSpace(m.Topic) != m.Topic:
+		return m.rejected(fmt.Errorf("the topic %q is empty, starts with $, or has whitespace around it", m.Topic))
+	}
+	if err := pattern.CheckNoWildcard(m.Topic); err != nil {
+		return m.rejected(err)
+	}
+	return nil
 }
 
 // Flush waits until the agent has queued all messages of earlier [Client.PublishAsync] calls for their subscribers.

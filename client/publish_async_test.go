@@ -75,6 +75,9 @@ func TestPublishAsyncRefusesWhatItCannotSend(t *testing.T) {
 	cancel()
 	wantError(t, c.PublishAsync(t.Context(), "t", nil, client.Acked()), client.ErrNotDelivered)
 	wantError(t, c.PublishAsync(t.Context(), "t", make([]byte, 1<<20+1)), client.ErrNotDelivered)
+	for _, topic := range []string{"", "a.*", "$x", " t"} {
+		wantError(t, c.PublishAsync(t.Context(), topic, nil), client.ErrNotDelivered)
+	}
 	wantError(t, c.PublishAsync(canceled, "t", nil), client.ErrNotDelivered, context.Canceled)
 	check(c.Flush(t.Context()))
 }
