@@ -147,7 +147,7 @@ func TestListenExec(t *testing.T) {
 	r := h.start("", "request", "--agent", "node1", "node2", "x", "--topic", "slow", "--timeout", "50s")
 	eventually(t, "the command runs", func() bool { _, err := os.Stat(pid); return err == nil })
 	r.signal(syscall.SIGINT)
-	if code := r.wait(); code != 130 || !strings.Contains(r.errOut.String(), "(UNKNOWN): interrupted") {
+	if code := r.wait(); code != 130 || !strings.Contains(r.errOut.String(), "interrupted (UNKNOWN)") {
 		t.Errorf("interrupted request: got exit code %d, %s; want 130 and UNKNOWN", code, r.errOut.String())
 	}
 	eventually(t, "the command has ended", func() bool {

@@ -93,6 +93,9 @@ func (s *SharedSession) await(ctx context.Context, c *call, ticket *ticket, requ
 		case isAnswered = <-c.done:
 		case <-time.After(s.client.Grace):
 			s.abandon(request.Ref, ticket)
+			if request.IsMessage() && !s.client.isLibrary() { // the agent answers a cancellation well within its Grace
+				return s.client.Frozen(unanswered)
+			}
 			return s.client.unreachable(ctx, ctx.Err(), unanswered)
 		}
 	}

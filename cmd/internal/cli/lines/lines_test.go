@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/control/agentconn"
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
@@ -185,6 +186,15 @@ func TestFailures(t *testing.T) {
 		if s.Lines != c.lines || len(r.keys) != int(c.lines) || s.Code() != c.code || failures != c.failures || (s.Stop == nil) != c.keepGoing {
 			t.Errorf("%s: got %+v with failures %q, want %d lines and %q", name, s, failures, c.lines, c.failures)
 		}
+	}
+}
+
+func TestKeepGoingStopsAtAFrozenAgent(t *testing.T) {
+	frozen := agentconn.New("a.sock").Frozen(api.Unknown)
+	cfg := (&receiver{handle: func(context.Context, int) error { return frozen }}).config()
+	cfg.KeepGoing = true
+	if s := Send(t.Context(), numbers(6), cfg); s.Lines != 1 || s.Stop != frozen {
+		t.Errorf("got %+v, want a stop after the first line", s)
 	}
 }
 

@@ -2,8 +2,11 @@ package lines
 
 import (
 	"cmp"
+	"context"
+	"errors"
 	"time"
 
+	"github.com/parley-mesh/parley/internal/control/agentconn"
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
@@ -31,10 +34,12 @@ func (s *sender) take(o outcome) {
 	s.hold(f, len(o.result.Reply))
 	s.pace.finished(f.took)
 	s.progress.record(o.err)
-	// Without a confirmation from a session that is still open, further quiet lines would pile up in its buffer.
-	isStuck := f.quiet != 0 && o.err != nil && s.isConnected()
-	if isStuck || !s.KeepGoing && (o.err != nil || len(o.faults) > 0) {
+	isFrozen := agentconn.IsUnreachable(o.err) && errors.Is(o.err, context.DeadlineExceeded)
+	switch {
+	case !s.KeepGoing && (o.err != nil || len(o.faults) > 0):
 		s.stop(ErrFailed)
+	case isFrozen:
+		s.stop(o.err)
 	}
 }
 
