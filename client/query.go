@@ -69,11 +69,8 @@ func (c *Client) RequestAll(ctx context.Context, target, topic string, body []by
 }
 
 func (c *Client) newQuery(target, topic string, body []byte, opts []CallOption) (api.Query, error) {
-	m := newOutgoing(api.KindRequest, "", topic, body)
+	m := newOutgoing(api.KindRequest, target, topic, body)
 	m.query = &api.Query{Timeout: c.timeout}
-	if target != AllNodes {
-		m.Node = target
-	}
 	_, invalid := queries.ParseTarget(target)
 	if invalid != nil {
 		invalid = fmt.Errorf(`RequestAll needs a group such as "@web", node names, or client.AllNodes: %w`, invalid)

@@ -14,7 +14,7 @@ export const UNREACHABLE = "agent_unreachable";
  * @returns {string}
  */
 export function describe({ type, node, topic, map, id, action, to }) {
-  if (type === "query") return `request to ${to ?? "all nodes"}`;
+  if (type === "query") return `request to ${to === "*" ? "all nodes" : to}`;
   if (type === "job") return `${action ?? "status"} of the job ${id}`;
   if (map !== undefined) return `${type.replace("map_", "")} in the map "${map}"`;
   return node ? `${type} to ${node}` : topic ? `${type} on ${topic}` : type;

@@ -83,7 +83,7 @@ export function requestAllMessage(topic, body, options, encode) {
   const target = [check(method, "to", to, AUDIENCE, NOT_DELIVERED)].flat().join(",");
   Object.assign(message.fields, {
     type: "query",
-    to: target === "*" ? undefined : target,
+    to: target,
     parallel: parallel === undefined || parallel === null ? undefined : check(method, "parallel", parallel, PARALLEL, NOT_DELIVERED),
     alive: Boolean(check(method, "alive", alive, FLAG, NOT_DELIVERED)),
     fail_fast: Boolean(check(method, "failFast", failFast, FLAG, NOT_DELIVERED)),

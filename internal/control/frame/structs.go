@@ -92,10 +92,10 @@ type (
 		audienceFrame
 		body
 		remembered
-		Headers    variable `json:"headers"`
-		Idempotent *bool    `json:"idempotent"`
-		Parallel   *int     `json:"parallel"`
-		FailFast   *bool    `json:"fail_fast"`
+		Headers    variable  `json:"headers"`
+		Idempotent *bool     `json:"idempotent"`
+		Parallel   *parallel `json:"parallel"`
+		FailFast   *bool     `json:"fail_fast"`
 	}
 	flushFrame struct {
 		head
@@ -205,7 +205,7 @@ func (p *clientParser) structFor(kind string) any {
 	case TypeAudience:
 		return new(audience)
 	case TypeQuery:
-		return &queryFrame{audience, body, remembered, message.Headers, &f.Idempotent, &f.Parallel, &f.FailFast}
+		return &queryFrame{audience, body, remembered, message.Headers, &f.Idempotent, (*parallel)(&f.Parallel), &f.FailFast}
 	case TypeFlush:
 		return &flushFrame{head, &f.Kind, &f.Node}
 	case TypeJob:

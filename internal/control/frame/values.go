@@ -23,6 +23,7 @@ type (
 	duration time.Duration // positive
 	timeout  duration      // may also be an empty string, which selects the default
 	attempts int
+	parallel int // not zero, which would select a default that may be larger
 	headers  codec.Headers
 )
 
@@ -109,6 +110,13 @@ func (a *attempts) UnmarshalJSON(data []byte) error {
 		return aNumber
 	}
 	return asUsage(api.OptionAttempts.Accept(&api.SendOptions{Attempts: int(*a)}, api.InFrame))
+}
+
+func (p *parallel) UnmarshalJSON(data []byte) error {
+	if json.Unmarshal(data, (*int)(p)) != nil || *p == 0 {
+		return mustBe(fmt.Sprint("a number from 1 to ", api.MaxParallel))
+	}
+	return nil
 }
 
 func (h *headers) UnmarshalJSON(data []byte) error {

@@ -21,10 +21,8 @@ _MAX_PARALLEL = 1024
 _QUERY_VERSION = 9  # the first protocol version with the query frame
 
 
-def _target(to: Target) -> str | None:
-    """Return the "to" field of the query frame, which is None for all nodes. The agent validates the names."""
-    if to == "*":
-        return None
+def _target(to: Target) -> str:
+    """Return the "to" field of the query frame. The agent validates the names."""
     given = [to] if isinstance(to, str) else to
     names = [text("to", name) for name in given] if isinstance(given, (list, tuple)) else []
     if not names or "" in names or len(names) > 1 and any(name.startswith("@") for name in names):
@@ -55,7 +53,7 @@ class Query:
             if switch and switch is not True:
                 raise wrong(name, switch, "True or False")
         self._connection = connection
-        self._what = f"request to {target or 'all nodes'}"
+        self._what = "request to " + ("all nodes" if target == "*" else target)
         self._body = body
         self._timeout = call_timeout(timeout)
         self._fields = options(to=target, topic=text("topic", topic), timeout=duration(self._timeout), parallel=parallel,

@@ -214,7 +214,7 @@ func TestRunningQueryHoldsItsSlotsAndStopsWithItsToken(t *testing.T) {
 	ws := r.dial("/v1/ws")
 	defer ws.CloseNow()
 	ws.send(`{"type":"hello"}`)
-	ws.send(`{"type":"query","ref":"1","parallel":1}`)
+	ws.send(`{"type":"query","ref":"1","to":"*","parallel":1}`)
 	if _, _, err := ws.Read(t.Context()); err != nil { // the welcome
 		t.Fatal(err)
 	}

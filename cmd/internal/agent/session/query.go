@@ -61,6 +61,9 @@ func (s *session) checkQuery(f *frame.FromClient) (api.Query, error) {
 	if !s.greeted || f.Ref.IsZero() {
 		return api.Query{}, usage("a query requires a ref, and a connection that started with hello")
 	}
+	if f.Node == "" {
+		return api.Query{}, usage(`a query requires "to": a group, node names, or "*" for all nodes`)
+	}
 	timeout := cmp.Or(f.Timeout, s.Timeout)
 	// The requests differ only in their node, so check the one that this node would receive.
 	sample := api.Delivery{Kind: api.KindRequest, SendOptions: f.SendOptions}

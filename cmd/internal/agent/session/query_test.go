@@ -29,7 +29,7 @@ func newQueryRig(t *testing.T) queryRig {
 // openQuery sends a query on the topic "t" with further fields, and returns the "attached" frame.
 func (p *peer) openQuery(fields string) frame.FromAgent {
 	p.t.Helper()
-	p.send(`{"type":"query","ref":7,"topic":"t","timeout":%q,%s}`, testwait.Limit, fields)
+	p.send(`{"type":"query","ref":7,"to":"*","topic":"t","timeout":%q,%s}`, testwait.Limit, fields)
 	return p.expect(frame.TypeAttached)
 }
 
@@ -140,13 +140,15 @@ func TestInvalidQueryFrames(t *testing.T) {
 	t.Parallel()
 	p := startAgent(t, "a").connect()
 	for fields, code := range map[string]api.Code{
-		`"to":"a"`:                api.CodeUsage,
-		`"ref":1,"to":""`:         api.CodeUsage,
-		`"ref":1,"topic":"$t"`:    api.CodeUsage,
-		`"ref":1,"parallel":1025`: api.CodeUsage,
-		`"ref":1,"to":"@none"`:    api.CodeEmptyGroup,
-		`"ref":1,"to":"a,nobody"`: api.CodeUnknownNode,
-		fmt.Sprintf(`"ref":1,"headers":{"h":%q}`, strings.Repeat("x", 8180)): api.CodeUsage,
+		`"to":"a"`:                         api.CodeUsage,
+		`"ref":1,"to":""`:                  api.CodeUsage,
+		`"ref":1`:                          api.CodeUsage,
+		`"ref":1,"to":"*","topic":"$t"`:    api.CodeUsage,
+		`"ref":1,"to":"*","parallel":0`:    api.CodeUsage,
+		`"ref":1,"to":"*","parallel":1025`: api.CodeUsage,
+		`"ref":1,"to":"@none"`:             api.CodeEmptyGroup,
+		`"ref":1,"to":"a,nobody"`:          api.CodeUnknownNode,
+		fmt.Sprintf(`"ref":1,"to":"*","headers":{"h":%q}`, strings.Repeat("x", 8180)): api.CodeUsage,
 	} {
 		p.send(`{"type":"query",%s}`, fields)
 		if got := p.expect(frame.TypeFault).Error; got.Code != code {
@@ -160,10 +162,10 @@ func TestQueriesHaveTheirOwnWindow(t *testing.T) {
 	p := startAgent(t, "a").connect()
 	const limit = 1024
 	for ref := range limit {
-		p.send(`{"type":"query","ref":%d}`, ref+1)
+		p.send(`{"type":"query","ref":%d,"to":"*"}`, ref+1)
 		p.expect(frame.TypeAttached)
 	}
-	p.send(`{"type":"query","ref":"extra"}`)
+	p.send(`{"type":"query","ref":"extra","to":"*"}`)
 	if f := p.expect(frame.TypeFault); !f.WindowFull {
 		t.Errorf("got %s, want window_full", f.Append(nil))
 	}
@@ -175,6 +177,6 @@ func TestQueriesHaveTheirOwnWindow(t *testing.T) {
 	p.send(`{"type":"cancel","ref":1}`)
 	p.expectReply("a", api.NotDelivered)
 	p.expect(frame.TypeEnd)
-	p.send(`{"type":"query","ref":"extra"}`)
+	p.send(`{"type":"query","ref":"extra","to":"*"}`)
 	p.expect(frame.TypeAttached)
 }
