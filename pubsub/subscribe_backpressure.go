@@ -37,7 +37,7 @@ type pacing struct {
 }
 
 // awaitRoomLocked waits until no subscription holds c back, or fails with errHeld. It releases x.mu while it waits.
-func (x *subscriber) awaitRoomLocked(ctx context.Context, f *feed, c *peerCall, arrived time.Time) error {
+func (x *subscriber) awaitRoomLocked(ctx context.Context, from string, f *feed, c *peerCall, arrived time.Time) error {
 	reject := func() error {
 		f.held = max(f.held, c.Number)
 		x.advanced.Notify()
@@ -50,7 +50,12 @@ func (x *subscriber) awaitRoomLocked(ctx context.Context, f *feed, c *peerCall, 
 	for _, r := range c.runs {
 		size += r.maxCost()
 	}
-	if c.Op == codec.TopicFinalBatch || x.memory.Held()+size <= x.cfg.QueueBytes { // no queue can be full
+	if x.memory.Held()+size <= x.cfg.QueueBytes { // no queue can be full
+		return nil
+	}
+	// A publisher that stops while it is held back loses messages that no subscriber can count, and an outdated one does
+	// not say that it is stopping.
+	if c.Op == codec.TopicFinalBatch || x.deps.versions.IsOutdated(from) {
 		return nil
 	}
 	for end := arrived.Add(maxHold); ; {

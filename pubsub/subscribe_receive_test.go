@@ -94,6 +94,25 @@ func TestResultsAreRepeatedUntilTheyAreConfirmed(t *testing.T) {
 	}
 }
 
+type allOutdated struct{}
+
+func (allOutdated) IsOutdated(string) bool { return true }
+
+func TestOutdatedPublisherIsNeverHeldBack(t *testing.T) {
+	n := startLoneNode(t)
+	n.cfg.QueueBytes, n.deps.versions = 1, allOutdated{}
+	_, err := n.Subscribe("t", func(ctx context.Context, _ Message) error {
+		<-ctx.Done()
+		return nil
+	})
+	for number := uint64(1); number <= 5 && err == nil; number++ {
+		_, err = n.ask("p", codec.TopicCall{Op: codec.TopicChainedBatch, Number: number}, 0)
+	}
+	if err != nil {
+		t.Error(err)
+	}
+}
+
 func TestBatchesAreQueuedInTheOrderOfTheirChain(t *testing.T) {
 	n := startLoneNode(t)
 	var got []string
