@@ -291,9 +291,9 @@ type Outcome = unicast.Outcome
 
 // Values of the Outcome field of an [Error].
 const (
-	NotDelivered  = unicast.NotDelivered // the handler has not received the message and never will
-	Unknown       = unicast.Unknown      // the message may have been handled, or may still be
-	HandlerFailed = unicast.Handled      // the handler ran, and returned an error or an unusable reply
+	NotDelivered  = unicast.NotDelivered  // the handler has not received the message and never will
+	Unknown       = unicast.Unknown       // the message may have been handled, or may still be
+	HandlerFailed = unicast.HandlerFailed // the handler ran, and returned an error or an unusable reply
 )
 
 // Failure is an application error with a code. A handler returns a *Failure, and the caller retrieves it with
@@ -330,3 +330,53 @@ var (
 
 // NotNowFor returns an error like [ErrNotNow] that delays the next attempt by d. See [outbox.NotNowFor].
 func NotNowFor(d time.Duration) error { return outbox.NotNowFor(d) }
+
+// State is a custom CRDT: data that nodes replicate by merging each other's copies. Pass it to [Node.Share].
+//
+// It is an alias for [cluster.State]. Its methods are:
+//
+//	Snapshot() []byte      // encode the whole state
+//	Merge(b []byte) error  // merge a snapshot or a change; must be idempotent and commutative
+type State = cluster.State
+
+// Shared is the handle of a replicated [State], as returned by [Node.Share].
+//
+// It is an alias for [cluster.Shared]. Its main methods are:
+//
+//	Send(change) error  // merge a change locally and send it to the other nodes
+//	Synced(ctx) error   // wait until this node has caught up with the cluster
+//	Close() error       // stop replicating on this node
+type Shared = cluster.Shared
+
+// Map is a replicated, eventually consistent, last-writer-wins map with string keys. Create one with [ShareMap].
+//
+// It is an alias for [cluster.Map]. Its main methods are:
+//
+//	Synced(ctx) error               // wait until this node has caught up; call it before the first write
+//	Get(key) (V, bool)
+//	Set(key, value) error
+//	SetDefault(key, value) error    // set a value that any Set or Delete overrides
+//	Update(key, change) error       // read-modify-write, atomic on this node only
+//	Delete(key) error
+//	All() iter.Seq2[string, V]      // iterate in key order
+//	Watch(ctx) iter.Seq[Change[V]]  // yield the current keys, and then every change
+//	Close() error                   // stop replicating on this node
+type Map[V any] = cluster.Map[V]
+
+// MapOptions configures automatic removal of keys for [ShareMapWith]. Set at most one field.
+//
+// It is an alias for [cluster.MapOptions]. Its fields are:
+//
+//	Owned  bool           // remove a key when the node that set it leaves or fails
+//	MaxAge time.Duration  // expire a key this long after its last write
+type MapOptions = cluster.MapOptions
+
+// Change is the new state of a key, as yielded by the Watch and WatchPrefix methods of a [Map].
+//
+// It is an alias for [cluster.Change]. Its fields are:
+//
+//	Key     string
+//	Value   V     // the zero value if Deleted
+//	Deleted bool
+//	Ready   bool  // marks the end of the initial keys in WatchPrefix
+type Change[V any] = cluster.Change[V]

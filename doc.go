@@ -10,7 +10,7 @@
 //   - [Ask] sends a request and returns the reply (RPC). [Handle] registers the handler.
 //   - [Send] sends a message and waits until it is handled. [Receive] registers the handler.
 //   - [Push] sends a message without waiting (fire-and-forget).
-//   - [Broadcast] sends a message to all other nodes and returns the result for each.
+//   - [Broadcast] sends a message to all other nodes and returns the result for each. [BestEffort] does not wait.
 //   - [Publish] and [Subscribe] provide publish/subscribe by topic.
 //   - [Put] stores a job on disk and retries until it is handled. [Result] returns its reply.
 //   - [Node.Enter] adds the node to a group, for load balancing and failover.
@@ -50,8 +50,9 @@
 //
 // # Messages and errors
 //
-// The functions of this package encode Go values as JSON. Use [Typed] and [AskWith] for another codec, the
-// methods of Node.Mail for raw bytes, and a [Stream] for bidirectional streaming with flow control.
+// The functions of this package encode Go values with [Config.Codec], which is JSON by default. Use [Typed] and
+// [AskWith] for another codec on one topic, the methods of Node.Mail for raw bytes, and a [Stream] for bidirectional
+// streaming with flow control.
 //
 // A failed Ask or Send returns an [*Error] with an [Outcome]:
 //
@@ -109,8 +110,6 @@
 //   - Topics ([github.com/parley-mesh/parley/pubsub]): publish/subscribe.
 //   - Net ([github.com/parley-mesh/parley/netconn]): connections and listeners by name.
 //   - Outbox and Inbox ([github.com/parley-mesh/parley/outbox]): durable messages for nodes that may be down.
-//   - Keys ([github.com/parley-mesh/parley/rekey]): gossip key rotation.
-//   - Status ([github.com/parley-mesh/parley/status]): the health report that "parley doctor" collects.
 //
 // Related packages:
 //
@@ -119,13 +118,14 @@
 //   - [github.com/parley-mesh/parley/sp]: Scalability Protocols (SP) sockets addressed by name or address, for
 //     worker pools, publish/subscribe, surveys and NNG peers.
 //   - [github.com/parley-mesh/parley/metrics]: Prometheus metrics.
+//   - [github.com/parley-mesh/parley/otelparley]: OpenTelemetry traces and metrics, in a separate module.
 //   - [github.com/parley-mesh/parley/identity]: certificates, revocation and policies (ACLs).
-//   - [github.com/parley-mesh/parley/codec]: codecs for message bodies, and the wire formats.
+//   - [github.com/parley-mesh/parley/codec]: codecs for message bodies, with protobuf in a subpackage.
 //   - [github.com/parley-mesh/parley/cmd/parley]: the agent and the command-line tool.
 //
 // # Compatibility
 //
 // The packages listed above are the public API. A program that follows the manual keeps working in later releases,
 // unless the changelog has an upgrade step for it. The packages under test, examples, bench and deploy have no such
-// guarantee, and neither do names marked Deprecated, which only connect Parley's packages to each other.
+// guarantee.
 package parley

@@ -5,6 +5,7 @@ import (
 	"fmt"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 )
 
 // An outcome is the result of a received reliable message. Until the handler starts, any goroutine that received the
@@ -22,7 +23,7 @@ func (b *Broadcaster) accept(ctx context.Context, from string, payload []byte) (
 		return nil, errClosing
 	}
 	defer b.running.Done()
-	env, err := codec.ParseEnvelope(payload, b.cfg.MaxMessage)
+	env, err := wirefmt.ParseEnvelope(payload, b.cfg.MaxMessage)
 	if err == nil {
 		err = b.checkReliable(&env)
 	}
@@ -72,7 +73,7 @@ func (b *Broadcaster) handleOrQueue(j *job) {
 	}
 }
 
-func (b *Broadcaster) checkReliable(env *codec.Envelope) error {
+func (b *Broadcaster) checkReliable(env *wirefmt.Envelope) error {
 	switch {
 	case env.Kind != codec.KindBroadcast:
 		return fmt.Errorf("a %v is not a broadcast", env.Kind)
@@ -84,7 +85,7 @@ func (b *Broadcaster) checkReliable(env *codec.Envelope) error {
 	return checkBroadcastFields(env)
 }
 
-func (b *Broadcaster) message(env codec.Envelope) Message {
+func (b *Broadcaster) message(env wirefmt.Envelope) Message {
 	return Message{ID: env.ID, From: env.From, Topic: env.Topic, Body: env.Body, Headers: env.Headers, Proven: b.identity != nil, Reliable: true}
 }
 

@@ -12,14 +12,15 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 )
 
 func broadcastFrom(t testing.TB, from string, instance, seq uint64, body string) []byte {
-	return encode(t, codec.Envelope{Kind: codec.KindBroadcast, ID: codec.NewID(instance, seq), From: from, Topic: "t", Body: []byte(body)})
+	return encode(t, wirefmt.Envelope{Kind: codec.KindBroadcast, ID: wirefmt.NewID(instance, seq), From: from, Topic: "t", Body: []byte(body)})
 }
 
-func status(err error) (codec.Status, bool) {
-	var s interface{ ReplyStatus() codec.Status }
+func status(err error) (wirefmt.Status, bool) {
+	var s interface{ ReplyStatus() wirefmt.Status }
 	if errors.As(err, &s) {
 		return s.ReplyStatus(), true
 	}
@@ -41,7 +42,7 @@ func TestAcceptRefuses(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			before := a.all.Stats().Malformed
 			_, err := a.all.accept(t.Context(), "x", payload)
-			if s, ok := status(err); !ok || s != codec.StatusMalformed {
+			if s, ok := status(err); !ok || s != wirefmt.StatusMalformed {
 				t.Errorf("got %v, want StatusMalformed", err)
 			}
 			if a.all.Stats().Malformed != before+1 {
@@ -106,7 +107,7 @@ func TestExpiredInTheQueue(t *testing.T) {
 		ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 		defer cancel()
 		_, err := a.all.accept(ctx, "x", broadcastFrom(t, "x", 7, 2, "second"))
-		if s, _ := status(err); s != codec.StatusBusy || err.Error() != "not started before the deadline" {
+		if s, _ := status(err); s != wirefmt.StatusBusy || err.Error() != "not started before the deadline" {
 			t.Errorf("got %v, want StatusBusy because it did not start before the deadline", err)
 		}
 		close(release)
@@ -149,7 +150,7 @@ func TestExpiredForCopies(t *testing.T) {
 		defer cancel()
 		_, hasty := a.all.accept(ctx, "x", second)
 		for _, err := range []error{hasty, <-patient} {
-			if s, _ := status(err); s != codec.StatusBusy {
+			if s, _ := status(err); s != wirefmt.StatusBusy {
 				t.Errorf("got %v, want StatusBusy", err)
 			}
 		}
@@ -235,7 +236,7 @@ func TestReliableOverflow(t *testing.T) {
 			t.Fatalf("got stats %+v, want 2 waiting", s)
 		}
 		time.Sleep(time.Second)
-		if s, _ := status(<-hasty); s != codec.StatusBusy {
+		if s, _ := status(<-hasty); s != wirefmt.StatusBusy {
 			t.Error("the expired message was not answered with StatusBusy")
 		}
 		if s := a.all.Stats(); s.Expired != 1 || s.Busy != 0 {
@@ -254,13 +255,13 @@ func TestReliableOverflow(t *testing.T) {
 		for i := range uint64(1 + maxWaiting) { // the first message is in the handler
 			replies = append(replies, accept(context.Background(), 200+i, big[:40<<10+i]))
 		}
-		if s, _ := status(<-accept(context.Background(), 998, big)); s != codec.StatusBusy {
+		if s, _ := status(<-accept(context.Background(), 998, big)); s != wirefmt.StatusBusy {
 			t.Error("the largest message was not answered with StatusBusy")
 		}
 		if small := accept(context.Background(), 999, "small"); len(small) > 0 {
 			t.Errorf("the small message got %v, want it to wait", <-small)
 		}
-		if s, _ := status(<-replies[maxWaiting]); s != codec.StatusBusy {
+		if s, _ := status(<-replies[maxWaiting]); s != wirefmt.StatusBusy {
 			t.Error("the message that lost its place was not answered with StatusBusy")
 		}
 		if s := a.all.Stats(); s.Busy != 2 || s.Dropped != 0 {

@@ -7,7 +7,8 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol"
+	"github.com/parley-mesh/parley/internal/protocol/valid"
 	"github.com/parley-mesh/parley/internal/wiring"
 )
 
@@ -15,7 +16,7 @@ import (
 // Unlike the audience of a broadcast, it includes this node, and a group whose members are all down is not an error.
 func (b *Broadcaster) queryAudience(ctx context.Context, group string) (live []string, unreached map[string]error, err error) {
 	if group != "" {
-		if err := codec.ValidGroup(group); err != nil {
+		if err := valid.Group(group); err != nil {
 			return nil, nil, err
 		}
 	}
@@ -23,7 +24,7 @@ func (b *Broadcaster) queryAudience(ctx context.Context, group string) (live []s
 	switch {
 	case group == "" && err != nil, wiring.IsNotJoined(err):
 		return nil, nil, err
-	case b.isObserver():
+	case b.node.IsObserver():
 		b.fetchDown(ctx, to).addTo(&to)
 	case group == "":
 		to.live[b.self] = true
@@ -42,11 +43,11 @@ func (b *Broadcaster) queryAudience(ctx context.Context, group string) (live []s
 // knownAudience returns the other members of the cluster or of a group. If a group has no live member, it returns the
 // unreached members along with the error.
 func (b *Broadcaster) knownAudience(ctx context.Context, group string) (audience, error) {
-	if err := b.deps.tracker.CheckJoined(); err != nil {
+	if err := b.node.CheckJoined(); err != nil {
 		return audience{}, err
 	}
 	if group == "" {
-		err := b.deps.tracker.AwaitTracked(ctx, "")
+		err := b.node.AwaitTracked(ctx, "")
 		if err != nil && !errors.Is(err, wiring.ErrPartialView) {
 			return audience{}, err
 		}
@@ -56,8 +57,8 @@ func (b *Broadcaster) knownAudience(ctx context.Context, group string) (audience
 		return to, nil
 	}
 	to, err := b.audienceOf(ctx, group)
-	if err != nil && b.deps.roster != nil {
-		to.unreached = b.notAmong(nil, group, b.deps.roster.Expected(group, RestartWindow))
+	if err != nil {
+		to.unreached = b.notAmong(nil, group, b.node.Expected(group, RestartWindow))
 		to.notePartial(err)
 	}
 	return to, err
@@ -77,11 +78,8 @@ func (a *audience) missed(aliveOnly bool) map[string]error {
 
 // hasFailed reports whether err, an entry of Receipt.Unreached, is for a node that did not leave gracefully.
 func hasFailed(err error) bool {
-	down, ok := errors.AsType[interface {
-		error
-		NodeFailed() bool
-	}](err)
-	return ok && down.NodeFailed()
+	var down wiring.FailedNode
+	return errors.As(err, &down) && down.NodeFailed()
 }
 
 func (a *audience) notePartial(err error) {
@@ -106,7 +104,7 @@ func (e *partialViewError) Is(target error) bool { return target == wiring.ErrPa
 // countNodes returns the number of entries that refer to a single node rather than a set of nodes.
 func countNodes(errs map[string]error) (count int) {
 	for name := range errs {
-		if name != allNodes && !codec.IsGroup(name) {
+		if name != allNodes && !protocol.IsGroup(name) {
 			count++
 		}
 	}

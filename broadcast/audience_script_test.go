@@ -11,11 +11,9 @@ import (
 	"sync"
 	"time"
 
-	"pgregory.net/rapid"
-
 	"github.com/parley-mesh/parley/internal/await"
-	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/wiring"
+	"pgregory.net/rapid"
 )
 
 // A behavior is how a scripted member appears in the member list, and how it responds to a broadcast.
@@ -97,10 +95,9 @@ func oneOf(behaviors ...behavior) func(behavior) bool {
 	return func(b behavior) bool { return slices.Contains(behaviors, b) }
 }
 
-// scriptedNode is a Gossip and a Sender whose peers follow a script.
+// scriptedNode is a node and a Messenger whose peers follow a script.
 type scriptedNode struct {
 	*fakeNode
-	friend.Field[scriptedAPI]
 	script
 
 	callsMu sync.Mutex
@@ -110,9 +107,8 @@ type scriptedNode struct {
 
 func startScripted(t testingT, s script) *scriptedNode {
 	n := &scriptedNode{fakeNode: newNetwork(t).member("self"), script: s}
-	*friend.Own(&n.Field) = scriptedAPI{LeafTracker: wiring.LeafTrackerOf(nil), script: s}
 	var err error
-	if n.all, err = Open(n, n, n.got, Config{Logger: slog.New(slog.DiscardHandler)}); err != nil {
+	if n.all, err = open(n, n, n.got, Config{Logger: slog.New(slog.DiscardHandler)}); err != nil {
 		t.Fatal(err)
 	}
 	return n
@@ -175,8 +171,6 @@ func (n *scriptedNode) SendReserved(_ context.Context, node, _ string, _ []byte)
 	return errRefused
 }
 
-func (n *scriptedNode) IsOutdated(string) bool { return false }
-
 func (n *scriptedNode) GossipPort() wiring.GossipPort { return scriptedPort{fakePort{n.fakeNode}, n} }
 
 // scriptedPort reaches the members without a Messenger, which have no Broadcaster either.
@@ -201,28 +195,20 @@ func (n *scriptedNode) RequestReserved(ctx context.Context, node, _ string, grou
 	return []byte("in valid\n" + strings.Join(names, "\n")), n.downErr
 }
 
-// scriptedAPI is the internal API of a scriptedNode.
-type scriptedAPI struct {
-	wiring.LeafTracker
-	script script
-}
-
-var _ wiring.RecipientChecker = scriptedAPI{}
-
-func (a scriptedAPI) AwaitTracked(context.Context, string) error {
-	if a.script.isPartial {
+func (n *scriptedNode) AwaitTracked(context.Context, string) error {
+	if n.isPartial {
 		return wiring.ErrPartialView
 	}
 	return nil
 }
 
-func (a scriptedAPI) Mailbox(_ context.Context, node string, _ time.Duration) (uint64, bool) {
-	return 1, a.script.members[node].behavior == withdrew
+func (n *scriptedNode) Mailbox(_ context.Context, node string, _ time.Duration) (uint64, bool) {
+	return 1, n.members[node].behavior == withdrew
 }
 
-func (a scriptedAPI) IsLeaving(_ context.Context, node string, _ uint64, _ error) (leaving, mayBeHandled bool) {
-	b := a.script.members[node].behavior
+func (n *scriptedNode) IsLeaving(_ context.Context, node string, _ uint64, _ error) (leaving, mayBeHandled bool) {
+	b := n.members[node].behavior
 	return b == withdrew || b == leaves || b == leavesHandling, b == leavesHandling
 }
 
-func (a scriptedAPI) IsDeclined(err error) bool { return errors.Is(err, errDeclined) }
+func (n *scriptedNode) IsDeclined(err error) bool { return errors.Is(err, errDeclined) }

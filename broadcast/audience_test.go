@@ -214,14 +214,14 @@ func TestMemberReportsTheNodesThatAreDown(t *testing.T) {
 	})
 }
 
-// failingTracker is a LeafTracker whose home does not answer.
-type failingTracker struct{ wiring.LeafTracker }
+// failingTracker is a leaf whose home does not answer.
+type failingTracker struct{ clusterNode }
 
 func (failingTracker) AwaitTracked(context.Context, string) error { return errRefused }
 
 func TestNothingIsSentIfTheAudienceIsUnknown(t *testing.T) {
 	n := startScripted(t, script{members: map[string]scriptedMember{"m": {behavior: handles, inGroup: true}}})
-	n.all.deps.tracker = failingTracker{n.all.deps.tracker}
+	n.all.node = failingTracker{n}
 	_, reliableErr := n.all.Reliable(t.Context(), "t", nil)
 	_, _, queryErr := n.all.queryAudience(t.Context(), "")
 	if !errors.Is(reliableErr, errRefused) || !errors.Is(queryErr, errRefused) {
@@ -229,7 +229,7 @@ func TestNothingIsSentIfTheAudienceIsUnknown(t *testing.T) {
 	}
 
 	plain := newNetwork(t).add("plain", nil, Config{})
-	for group, b := range map[string]*Broadcaster{"no group": n.all, "@unsupported": plain.all} {
+	for group, b := range map[string]*Broadcaster{"no group": n.all, "@unknown": plain.all} {
 		_, toErr := b.To(t.Context(), group, "t", nil)
 		if _, _, queryErr := b.queryAudience(t.Context(), group); toErr == nil || queryErr == nil {
 			t.Errorf("group %q: got %v and %v, want errors", group, toErr, queryErr)
@@ -242,6 +242,7 @@ func TestNothingIsSentIfTheAudienceIsUnknown(t *testing.T) {
 
 // changingRoster returns the next of its lists at each call of Expected.
 type changingRoster struct {
+	clusterNode
 	lists []map[string]error
 }
 
@@ -251,10 +252,8 @@ func (r *changingRoster) Expected(string, time.Duration) map[string]error {
 	return list
 }
 
-func (*changingRoster) Lacks(_, _ string) bool { return false }
-
 type unlistable struct {
-	Gossip
+	clusterNode
 	t *testing.T
 }
 
@@ -269,7 +268,7 @@ func TestGroupAudienceDoesNotListTheCluster(t *testing.T) {
 		"bare":     {behavior: lacksMailbox, inGroup: true},
 		"outsider": {behavior: handles},
 	}})
-	b := &Broadcaster{gossip: unlistable{n, t}, deps: n.all.deps}
+	b := &Broadcaster{node: unlistable{n, t}}
 	live, _, err := b.Members("@web")
 	if want := map[string]bool{"full": true, "bare": false}; err != nil || !maps.Equal(live, want) {
 		t.Errorf("got %v and %v, want %v", live, err, want)
@@ -278,7 +277,7 @@ func TestGroupAudienceDoesNotListTheCluster(t *testing.T) {
 
 func TestNodeFoundOutsideGroupIsNotUnreached(t *testing.T) {
 	n := startScripted(t, script{selfInGroup: true})
-	n.all.deps.roster = &changingRoster{[]map[string]error{
+	n.all.node = &changingRoster{n, []map[string]error{
 		{"outsider": await.ErrNotFetched, "unknown": await.ErrNotFetched, "expired": errDown},
 		{"unknown": await.ErrNotFetched},
 	}}

@@ -10,26 +10,16 @@ import (
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/auth/access"
 	"github.com/parley-mesh/parley/internal/friend"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 )
-
-// identityOf returns the identity of the node behind g, which may be a wrapper. It returns nil if the node has none.
-func identityOf(g Gossip) (*identity.Identity, error) {
-	return access.IdentityOf(g, func(ctx context.Context) { _ = g.WaitForNode(ctx, g.Name()) })
-}
 
 // mayAccept reports whether the sender of a reliable broadcast may use topic. It counts and logs a rejection. ctx
 // must be the context passed to the Reserve handler.
 func (b *Broadcaster) mayAccept(ctx context.Context, from, topic string) bool {
-	policy := access.Receiver{Identity: b.identity}
-	p := b.deps.authorizer
-	if (p == nil || p.Allows(ctx, "broadcast", topic)) && policy.Allows(ctx, "broadcast", topic) {
+	if (access.Receiver{Identity: b.identity}).Allows(ctx, "broadcast", topic) {
 		return true
 	}
-	message := rejectedByPolicy
-	if policy.HasLostCaller(ctx) {
-		message = access.LostCaller
-	}
-	b.forbidden(message, from, topic)
+	b.forbidden(from, topic)
 	return false
 }
 
@@ -38,7 +28,7 @@ const purpose = "broadcast"
 // A signedEnvelope is an envelope that other nodes may have forwarded. In a secured cluster, it carries its sender's
 // signature.
 type signedEnvelope struct {
-	env  codec.Envelope
+	env  wirefmt.Envelope
 	text []byte // the encoding of env
 	seal []byte
 	peer *identity.Peer // the authenticated sender, set by verify; nil in an unsecured cluster
@@ -49,11 +39,11 @@ type signedEnvelope struct {
 func parseSigned(payload []byte, sealed bool, maxBody int) (l signedEnvelope, err error) {
 	l.text = payload
 	if sealed {
-		if l.seal, l.text, err = codec.ParseSealed(payload); err != nil {
+		if l.seal, l.text, err = wirefmt.ParseSealed(payload); err != nil {
 			return l, err
 		}
 	}
-	l.env, err = codec.ParseEnvelope(l.text, maxBody)
+	l.env, err = wirefmt.ParseEnvelope(l.text, maxBody)
 	return l, err
 }
 
@@ -67,7 +57,7 @@ func (b *Broadcaster) sign(text []byte, to ...[]byte) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	return codec.AppendSealed(make([]byte, 0, codec.SealedOverhead+len(seal)+len(text)), seal, text), nil
+	return wirefmt.AppendSealed(make([]byte, 0, wirefmt.SealedOverhead+len(seal)+len(text)), seal, text), nil
 }
 
 // verify checks the signature of l. If the signature covers a recipient, pass its name as to.
@@ -128,14 +118,14 @@ func (b *Broadcaster) mayDeliver(l *signedEnvelope) bool {
 	if b.identity == nil || b.identity.Allows(l.peer, "broadcast", l.env.Topic) {
 		return true
 	}
-	b.forbidden(rejectedByPolicy, l.env.From, l.env.Topic)
+	b.forbidden(l.env.From, l.env.Topic)
 	return false
 }
 
-const rejectedByPolicy = "broadcast rejected by the policy"
-
-func (b *Broadcaster) forbidden(message, from, topic string) {
+func (b *Broadcaster) forbidden(from, topic string) {
 	b.count(&b.stats.Forbidden, 1)
-	b.deps.results.NoteForbidden(from, "broadcast", topic)
-	b.log.Warn(message, slog.String("peer", from), slog.String("topic", topic))
+	if b.mail != nil {
+		b.mail.NoteForbidden(from, "broadcast", topic)
+	}
+	b.log.Warn("broadcast rejected by the policy", slog.String("peer", from), slog.String("topic", topic))
 }

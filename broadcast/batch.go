@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 )
 
 // A batch carries messages of a node's log to one other node:
@@ -23,7 +24,7 @@ import (
 //	  age       varint, milliseconds since the message was broadcast
 //	  shared    varint, the length of the prefix that its seal shares with the previous seal
 //	  seal      varint length, and the rest of the seal; empty in an unsecured cluster
-//	  envelope  varint length, and a codec.Envelope
+//	  envelope  varint length, and a wirefmt.Envelope
 //
 // A seal consists of a certificate and a signature, so sharing its prefix saves about 200 bytes per message. The first
 // message shares a prefix with the last seal of the previous batch.
@@ -176,8 +177,8 @@ func (r *batchReader) next() (payload []byte, age time.Duration, err error) {
 	if len(r.seal) == 0 {
 		return slices.Clone(envelope), age, nil
 	}
-	payload = make([]byte, 0, codec.SealedOverhead+len(r.seal)+len(envelope))
-	return codec.AppendSealed(payload, r.seal, envelope), age, nil
+	payload = make([]byte, 0, wirefmt.SealedOverhead+len(r.seal)+len(envelope))
+	return wirefmt.AppendSealed(payload, r.seal, envelope), age, nil
 }
 
 func (r *batchReader) number(limit uint64) uint64 {

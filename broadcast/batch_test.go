@@ -9,12 +9,13 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/internal/testutil/fuzzing"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
 func sealedEntry(seal, envelope string, born time.Time) *logEntry {
-	return newLogEntry(codec.AppendSealed(nil, []byte(seal), []byte(envelope)), true, born)
+	return newLogEntry(wirefmt.AppendSealed(nil, []byte(seal), []byte(envelope)), true, born)
 }
 
 func readBatch(batch, base []byte) (header batchHeader, payloads [][]byte, err error) {
@@ -160,7 +161,7 @@ func FuzzReadBatch(f *testing.F) {
 			}
 		})
 		header, payloads, _ := readBatch(b, nil)
-		isTooLarge := func(p []byte) bool { return len(p) > maxBatchedMessage+codec.SealedOverhead }
+		isTooLarge := func(p []byte) bool { return len(p) > maxBatchedMessage+wirefmt.SealedOverhead }
 		if header.settled > header.first || slices.ContainsFunc(payloads, isTooLarge) {
 			t.Errorf("accepted %+v with %x", header, payloads)
 		}

@@ -11,6 +11,7 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 )
 
 const (
@@ -35,7 +36,7 @@ func parseGossip(payload []byte, sealed bool) (m arrival, err error) {
 		return m, err
 	case m.env.Kind != codec.KindGossip:
 		return m, fmt.Errorf("a %v is not gossip", m.env.Kind)
-	case len(payload) > maxBatchedMessage+codec.SealedOverhead:
+	case len(payload) > maxBatchedMessage+wirefmt.SealedOverhead:
 		return m, &codec.LimitError{What: "signed message", Size: len(payload), Limit: maxBatchedMessage}
 	}
 	if number := m.env.Headers.Get(numberHeader); number != "" {
@@ -44,7 +45,7 @@ func parseGossip(payload []byte, sealed bool) (m arrival, err error) {
 	return m, errors.Join(err, checkBroadcastFields(&m.env))
 }
 
-func checkBroadcastFields(env *codec.Envelope) error {
+func checkBroadcastFields(env *wirefmt.Envelope) error {
 	if env.To != "" || env.ToInstance != 0 || env.Timeout != 0 {
 		return errors.New("a broadcast must not have a receiver or a deadline")
 	}

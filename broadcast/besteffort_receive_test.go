@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 )
 
 func batchOf(carrier *fakeNode, payloads ...[]byte) []byte {
@@ -20,7 +21,7 @@ func batchOf(carrier *fakeNode, payloads ...[]byte) []byte {
 
 // signedAs returns a best-effort message that signer has signed, and that claims to be from origin.
 func signedAs(t *testing.T, signer, origin *fakeNode, topic, body string) []byte {
-	env := codec.Envelope{Kind: codec.KindGossip, ID: origin.all.nextID(), From: origin.name, Topic: topic, Body: []byte(body)}
+	env := wirefmt.Envelope{Kind: codec.KindGossip, ID: origin.all.nextID(), From: origin.name, Topic: topic, Body: []byte(body)}
 	payload, err := signer.all.sign(encode(t, env))
 	if err != nil {
 		t.Fatal(err)

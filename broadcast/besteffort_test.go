@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 )
 
 func TestBestEffortRefuses(t *testing.T) {
@@ -101,10 +102,10 @@ func TestHandlerOwnsTheBody(t *testing.T) {
 }
 
 func gossipFrom(t testing.TB, from string, instance, seq uint64, body string) []byte {
-	return encode(t, codec.Envelope{Kind: codec.KindGossip, ID: codec.NewID(instance, seq), From: from, Topic: "t", Body: []byte(body)})
+	return encode(t, wirefmt.Envelope{Kind: codec.KindGossip, ID: wirefmt.NewID(instance, seq), From: from, Topic: "t", Body: []byte(body)})
 }
 
-func encode(t testing.TB, env codec.Envelope) []byte {
+func encode(t testing.TB, env wirefmt.Envelope) []byte {
 	t.Helper()
 	payload, err := env.Append(nil)
 	if err != nil {

@@ -19,7 +19,7 @@ const (
 )
 
 func (b *Broadcaster) sendClockNotice(node string) {
-	if b.sender == nil || node == b.self || b.clockNoticeSent.Swap(true) || !b.begin() {
+	if b.mail == nil || node == b.self || b.clockNoticeSent.Swap(true) || !b.begin() {
 		return
 	}
 	go func() {
@@ -28,7 +28,7 @@ func (b *Broadcaster) sendClockNotice(node string) {
 		ctx, cancel := context.WithTimeout(b.ctx, clockNoticeInterval)
 		defer cancel()
 		now := binary.BigEndian.AppendUint64(nil, uint64(time.Now().Unix()))
-		_ = b.sender.SendReserved(ctx, node, protocol.TopicBroadcastClock, now) // best effort, because the drop is also logged locally
+		_ = b.mail.SendReserved(ctx, node, protocol.TopicBroadcastClock, now) // best effort, because the drop is also logged locally
 		await.Sleep(ctx, clockNoticeInterval)
 	}()
 }

@@ -3,6 +3,8 @@ package broadcast
 import (
 	"slices"
 	"testing"
+
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 )
 
 func TestLimitsInEffectFollowTheConfig(t *testing.T) {
@@ -18,5 +20,11 @@ func TestLimitsInEffectFollowTheConfig(t *testing.T) {
 		if got := []int{s.MaxMessage, s.MaxGossip, s.Fanout, s.MaxQueueMessages, s.MaxQueueBytes}; !slices.Equal(got, c.want) {
 			t.Errorf("got %v, want %v", got, c.want)
 		}
+	}
+}
+
+func TestLargestMessageFillsAnEnvelope(t *testing.T) {
+	if want := wirefmt.MaxBody - wirefmt.EnvelopeOverhead; MaxMaxMessage != want {
+		t.Errorf("MaxMaxMessage = %d, want %d", MaxMaxMessage, want)
 	}
 }

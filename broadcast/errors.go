@@ -10,6 +10,7 @@ import (
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/messaging/pattern"
 	"github.com/parley-mesh/parley/internal/protocol"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 )
 
 var (
@@ -89,37 +90,37 @@ func (e *PartialError) Unwrap() []error {
 // A refusal is an error that carries a reply status. The Messenger replies with that status instead of a generic
 // handler error.
 type refusal struct {
-	status codec.Status
+	status wirefmt.Status
 	text   string
 }
 
-func (r *refusal) Error() string             { return r.text }
-func (r *refusal) ReplyStatus() codec.Status { return r.status }
+func (r *refusal) Error() string               { return r.text }
+func (r *refusal) ReplyStatus() wirefmt.Status { return r.status }
 
 func isNoListener(err error) bool {
 	rejection, ok := errors.AsType[interface {
 		error
-		ReplyStatus() codec.Status
+		ReplyStatus() wirefmt.Status
 	}](err)
-	return ok && rejection.ReplyStatus() == codec.StatusNoHandler
+	return ok && rejection.ReplyStatus() == wirefmt.StatusNoHandler
 }
 
 var (
 	errUnconfirmed = errors.New("the node does not confirm broadcasts; call broadcast.Open on it or, if it has, upgrade it")
 
-	errNoHandler = &refusal{codec.StatusNoHandler, "the node does not handle broadcasts; pass a handler to broadcast.Open"}
-	errClosing   = &refusal{codec.StatusClosing, "the node's broadcaster is closing"}
-	errBusy      = &refusal{codec.StatusBusy, "the node's broadcast queue is full"}
-	errNotBegun  = &refusal{codec.StatusBusy, "not started before the deadline"}
+	errNoHandler = &refusal{wirefmt.StatusNoHandler, "the node does not handle broadcasts; pass a handler to broadcast.Open"}
+	errClosing   = &refusal{wirefmt.StatusClosing, "the node's broadcaster is closing"}
+	errBusy      = &refusal{wirefmt.StatusBusy, "the node's broadcast queue is full"}
+	errNotBegun  = &refusal{wirefmt.StatusBusy, "not started before the deadline"}
 
-	errOvertaken = &refusal{codec.StatusBusy, "superseded by a broadcast that the sender sent after a restart"}
-	errForbidden = &refusal{codec.StatusForbidden, "the node's policy does not allow the broadcast"}
+	errOvertaken = &refusal{wirefmt.StatusBusy, "superseded by a broadcast that the sender sent after a restart"}
+	errForbidden = &refusal{wirefmt.StatusForbidden, "the node's policy does not allow the broadcast"}
 
 	errNotAcked = errors.New("this node accepts reliable broadcasts only over acknowledged connections")
 )
 
 func malformed(format string, args ...any) *refusal {
-	return &refusal{codec.StatusMalformed, fmt.Sprintf(format, args...)}
+	return &refusal{wirefmt.StatusMalformed, fmt.Sprintf(format, args...)}
 }
 
 func checkTopic(topic string) error {

@@ -11,10 +11,10 @@ import (
 	"testing/synctest"
 	"time"
 
-	"pgregory.net/rapid"
-
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/internal/testutil/property"
+	"pgregory.net/rapid"
 )
 
 // A delivery is a message whose handler takes a second.
@@ -24,7 +24,7 @@ type delivery struct {
 	result  error         // of the handler
 }
 
-var errNoTopicListener = &refusal{codec.StatusNoHandler, "the topic has no listener"}
+var errNoTopicListener = &refusal{wirefmt.StatusNoHandler, "the topic has no listener"}
 
 var anyDelivery = rapid.Custom(func(t *rapid.T) delivery {
 	return delivery{
@@ -88,7 +88,7 @@ func TestHandlerRunsInOrderAndOnlyWhileTheSenderWaits(outer *testing.T) {
 			replies := make([]error, len(deliveries))
 			var senders sync.WaitGroup
 			for i, d := range deliveries {
-				env := codec.Envelope{Kind: codec.KindGossip, ID: codec.NewID(7, uint64(i+1)), From: "x", Topic: d.topic, Body: fmt.Append(nil, i)}
+				env := wirefmt.Envelope{Kind: codec.KindGossip, ID: wirefmt.NewID(7, uint64(i+1)), From: "x", Topic: d.topic, Body: fmt.Append(nil, i)}
 				if d.timeout == 0 {
 					a.post(encode(outer, env))
 					continue
@@ -215,7 +215,7 @@ func TestHandlerThatFirstAsksAfterCloseIsCanceled(t *testing.T) {
 			}
 			return nil
 		}), Config{})
-		env := codec.Envelope{Kind: codec.KindBroadcast, ID: codec.NewID(7, 1), From: "x", Topic: "t"}
+		env := wirefmt.Envelope{Kind: codec.KindBroadcast, ID: wirefmt.NewID(7, 1), From: "x", Topic: "t"}
 		go a.all.accept(t.Context(), "x", encode(t, env))
 		synctest.Wait()
 		if err := a.all.Close(); err != nil {

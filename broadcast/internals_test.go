@@ -12,6 +12,7 @@ import (
 	"testing/synctest"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/internal/testutil/fuzzing"
 )
 
@@ -38,7 +39,7 @@ func TestHandlerFailuresAreLogged(t *testing.T) {
 			t.Errorf("want only the best-effort message's error in the log, with its node, service and peer:\n%s", s)
 		}
 		for seq := range uint64(100) {
-			a.post(encode(t, codec.Envelope{Kind: codec.KindGossip, ID: codec.NewID(8, seq+1), From: "x", Topic: "panic"}))
+			a.post(encode(t, wirefmt.Envelope{Kind: codec.KindGossip, ID: wirefmt.NewID(8, seq+1), From: "x", Topic: "panic"}))
 		}
 		synctest.Wait()
 		if s := out.String(); strings.Count(s, "err=boom") != 1 || !strings.Contains(s, "internals_test.go") {

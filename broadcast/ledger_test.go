@@ -7,23 +7,23 @@ import (
 	"testing/synctest"
 	"time"
 
-	"pgregory.net/rapid"
-
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/internal/testutil/property"
 	"github.com/parley-mesh/parley/internal/wiring"
+	"pgregory.net/rapid"
 )
 
 // numberedFrom returns a best-effort message without a body that is sent now.
 func numberedFrom(t testing.TB, from string, instance, number uint64) []byte {
-	env := codec.Envelope{Kind: codec.KindGossip, ID: codec.NewID(instance, uint64(time.Now().UnixNano())+number), From: from, Topic: "t"}
+	env := wirefmt.Envelope{Kind: codec.KindGossip, ID: wirefmt.NewID(instance, uint64(time.Now().UnixNano())+number), From: from, Topic: "t"}
 	env.Headers.Set(numberHeader, strconv.FormatUint(number, 10))
 	return encode(t, env)
 }
 
 // arrivalOf returns a message of x that was sent at the given time.
 func arrivalOf(instance, number uint64, sent time.Time) *arrival {
-	return &arrival{env: codec.Envelope{From: "x", ID: codec.NewID(instance, uint64(sent.UnixNano())+number)}, number: number, born: sent}
+	return &arrival{env: wirefmt.Envelope{From: "x", ID: wirefmt.NewID(instance, uint64(sent.UnixNano())+number)}, number: number, born: sent}
 }
 
 func newTestLedger() *ledger {

@@ -11,7 +11,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 )
 
 func TestClose(t *testing.T) {
@@ -55,7 +55,7 @@ func TestClose(t *testing.T) {
 		if err := <-running; err != nil {
 			t.Errorf("the running message failed: %v", err)
 		}
-		if s, _ := status(<-queued); s != codec.StatusClosing {
+		if s, _ := status(<-queued); s != wirefmt.StatusClosing {
 			t.Error("the queued message was not answered with StatusClosing")
 		}
 		if !errors.Is(cause, ErrClosed) {
@@ -131,18 +131,18 @@ func TestReopenedBroadcasterSkipsOldMessages(t *testing.T) {
 func TestOpenFails(t *testing.T) {
 	for _, cfg := range []Config{{MaxMessage: -1}, {MaxMessage: MaxMaxMessage + 1}, {MaxGossip: -1}, {MaxGossip: 1025}, {Fanout: -1}} {
 		f := newNetwork(t).member("a")
-		if b, err := Open(f, f, f.got, cfg); err == nil {
+		if b, err := open(f, f, f.got, cfg); err == nil {
 			b.Close()
 			t.Errorf("Open succeeded with %+v", cfg)
 		}
 	}
 	if _, err := Open(nil, nil, nil, Config{}); err == nil {
-		t.Error("Open succeeded without a Gossip")
+		t.Error("Open succeeded without a node")
 	}
 	// A second Open on the same node must not disturb the first Broadcaster.
 	n := newNetwork(t)
 	a := n.add("a", nil, Config{})
-	if b, err := Open(a, a, a.got, Config{}); err == nil {
+	if b, err := open(a, a, a.got, Config{}); err == nil {
 		b.Close()
 		t.Error("a second Open succeeded")
 	}
@@ -156,7 +156,7 @@ func TestOpenFails(t *testing.T) {
 		t.Fatal(err)
 	}
 	log := slog.New(slog.NewTextHandler(io.Discard, nil))
-	if b, err := Open(c, c, c.got, Config{Logger: log}); err == nil {
+	if b, err := open(c, c, c.got, Config{Logger: log}); err == nil {
 		b.Close()
 		t.Error("Open succeeded although the topic is reserved")
 	}

@@ -5,10 +5,9 @@ import (
 	"testing"
 	"time"
 
-	"pgregory.net/rapid"
-
-	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/internal/testutil/property"
+	"pgregory.net/rapid"
 )
 
 // sharedBytes backs the payloads whose content does not matter.
@@ -20,7 +19,7 @@ func payloadCharged(size int) []byte { return sharedBytes[:size-entryOverhead] }
 func newLogEntry(payload []byte, sealed bool, born time.Time) *logEntry {
 	e := &logEntry{payload: payload, envelope: payload, born: born}
 	if sealed {
-		e.seal, e.envelope, _ = codec.ParseSealed(payload)
+		e.seal, e.envelope, _ = wirefmt.ParseSealed(payload)
 	}
 	return e
 }

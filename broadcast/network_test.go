@@ -10,11 +10,17 @@ import (
 	"math/rand/v2"
 	"slices"
 	"sync"
+	"time"
 
-	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/friend"
+	"github.com/parley-mesh/parley/internal/limit/budget"
+	"github.com/parley-mesh/parley/internal/net/flush"
 	"github.com/parley-mesh/parley/internal/protocol"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/internal/wiring"
+	"github.com/parley-mesh/parley/test/tools/fakenode"
+	"github.com/parley-mesh/parley/unicast"
 )
 
 // A network is an in-memory cluster, whose links can be partitioned. port_test.go has the gossip ports of its nodes.
@@ -41,8 +47,11 @@ func newNetwork(t testingT) *network {
 	return &network{t: t, rand: rand.New(rand.NewPCG(1, 2)), nodes: make(map[string]*fakeNode), peers: make(map[*fakeNode]*wiring.GossipPeers)}
 }
 
-// A fakeNode is one member. It is the Gossip and the Sender of a Broadcaster.
+// A fakeNode is one member. It is the node and the Messenger of a Broadcaster.
 type fakeNode struct {
+	fakenode.Base
+	plainMessenger
+
 	net      *network
 	name     string
 	instance uint64
@@ -61,6 +70,36 @@ type fakeNode struct {
 	answering sync.WaitGroup
 }
 
+// plainMessenger has the methods of a Messenger that most tests do not care about. Its peers never shut down.
+type plainMessenger struct{}
+
+func (plainMessenger) RequestReserved(context.Context, string, string, []byte) ([]byte, error) {
+	return nil, errNoListener
+}
+
+func (plainMessenger) StartReserved(context.Context, *wiring.Call, string, string, []byte, wiring.Completion, *flush.Batch) bool {
+	return false
+}
+
+func (plainMessenger) Mailbox(context.Context, string, time.Duration) (uint64, bool) { return 0, false }
+func (plainMessenger) IsLeaving(context.Context, string, uint64, error) (bool, bool) {
+	return false, false
+}
+func (plainMessenger) Timeout() time.Duration                      { return 10 * time.Second }
+func (plainMessenger) Budget() *budget.Budget                      { return budget.New(8 * maxQueuedBytes) }
+func (plainMessenger) IsDeclined(error) bool                       { return false }
+func (plainMessenger) NotSent(_ string, cause error) error         { return cause }
+func (plainMessenger) ErrorFor(call *wiring.GossipCallError) error { return call }
+func (plainMessenger) NoteIfShed(_, _ string, _ error)             {}
+func (plainMessenger) NoteForbidden(_, _, _ string)                {}
+func (plainMessenger) NoteHandled(string, error)                   {}
+
+func (plainMessenger) ReplyFor(ctx context.Context, err error) (uint8, string) {
+	return friend.Of(new(unicast.Messenger)).ReplyFor(ctx, err)
+}
+
+var open = broadcasterAPI{}.Open
+
 var (
 	errDown       error = downError{}
 	errNoListener       = errors.New("no listener")
@@ -74,7 +113,7 @@ func (downError) NodeFailed() bool { return true }
 // A remoteError is how SendReserved reports an error from the receiver's function.
 type remoteError struct {
 	node   string
-	status codec.Status
+	status wirefmt.Status
 	text   string
 }
 
@@ -114,7 +153,7 @@ func (f *fakeNode) open(h Handler, cfg Config) {
 		cfg.Logger = slog.New(slog.NewTextHandler(io.Discard, nil))
 	}
 	var err error
-	if f.all, err = Open(f, f, h, cfg); err != nil {
+	if f.all, err = open(f, f, h, cfg); err != nil {
 		f.net.t.Fatal(err)
 	}
 }
@@ -189,6 +228,9 @@ func (f *fakeNode) WaitForNode(ctx context.Context, node string, services ...str
 func (f *fakeNode) Reserve(topic string, fn func(context.Context, string, []byte) ([]byte, error)) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+	if topic == protocol.TopicBroadcastDown {
+		return nil
+	}
 	if topic == protocol.TopicBroadcastClock {
 		f.clock = fn
 		return nil
@@ -223,8 +265,8 @@ func (f *fakeNode) SendReserved(ctx context.Context, node, topic string, body []
 		if err == nil {
 			return nil
 		}
-		status := codec.StatusHandlerError
-		var s interface{ ReplyStatus() codec.Status }
+		status := wirefmt.StatusHandlerError
+		var s interface{ ReplyStatus() wirefmt.Status }
 		if errors.As(err, &s) {
 			status = s.ReplyStatus()
 		}

@@ -4,7 +4,7 @@ import (
 	"context"
 	"sync"
 
-	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/internal/wiring"
 )
 
@@ -17,14 +17,14 @@ type senders struct {
 
 // isInOrder records the sending instance of a reliable message. It returns false if the sender has restarted and a
 // message from its newer instance has already arrived.
-func (b *Broadcaster) isInOrder(ctx context.Context, env *codec.Envelope) bool {
+func (b *Broadcaster) isInOrder(ctx context.Context, env *wirefmt.Envelope) bool {
 	x := &b.senders
-	keyFor := func(instance uint64) key { return key{env.From, codec.NewID(instance, 0)} }
+	keyFor := func(instance uint64) key { return key{env.From, wirefmt.NewID(instance, 0)} }
 	isSeen := func(instance uint64) bool {
 		_, ok := x.seen.get(keyFor(instance))
 		return ok
 	}
-	from := wiring.Fence{Lineages: b.deps.lineages, Name: env.From, Instance: env.ID.Instance(), HasDelivered: isSeen}
+	from := wiring.Fence{Lineages: b.node.Router(), Name: env.From, Instance: env.ID.Instance(), HasDelivered: isSeen}
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	if !isSeen(from.Instance) {

@@ -4,11 +4,10 @@ import (
 	"slices"
 	"testing"
 
-	"pgregory.net/rapid"
-
-	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/net/underlay"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/internal/testutil/property"
+	"pgregory.net/rapid"
 )
 
 // restarts maps each name to its current instance. Instances are numbered from 1.
@@ -22,13 +21,27 @@ func (r restarts) Lineage(name string, _ uint64) underlay.Lineage {
 	return lineage
 }
 
+type routed struct {
+	clusterNode
+	router underlay.NodeRouter
+}
+
+func (r routed) Router() underlay.NodeRouter { return r.router }
+
+type lineageRouter struct {
+	underlay.Lineages
+	underlay.Paths
+	underlay.Inspector
+	underlay.Substituter
+}
+
 func TestOldInstanceIsRejectedOnceTheCurrentOneHasDelivered(outer *testing.T) {
 	senders := rapid.SampledFrom([]string{"x", "y"})
 	property.Check(outer, 30, func(t *rapid.T) {
 		rapid.SyncTest(t, func(t *rapid.T) {
 			a := newNetwork(t).add("a", nil, Config{})
 			current := restarts{"x": 1, "y": 1}
-			a.all.deps.lineages = current
+			a.all.node = routed{a, lineageRouter{Lineages: current}}
 			hasDelivered := make(map[string]bool) // whether the current instance of each name has delivered a message
 			var seq, rejected uint64
 			var want []key
@@ -47,7 +60,7 @@ func TestOldInstanceIsRejectedOnceTheCurrentOneHasDelivered(outer *testing.T) {
 						wantErr = errOvertaken
 						rejected++
 					} else {
-						want = append(want, key{name, codec.NewID(instance, seq)})
+						want = append(want, key{name, wirefmt.NewID(instance, seq)})
 					}
 					hasDelivered[name] = hasDelivered[name] || instance == current[name]
 					if _, err := a.all.accept(t.Context(), name, broadcastFrom(outer, name, instance, seq, "")); err != wantErr {

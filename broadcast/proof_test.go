@@ -17,22 +17,24 @@ import (
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/auth/access"
+	"github.com/parley-mesh/parley/internal/auth/pki"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 )
 
 // certified adds members with certificates and without Broadcasters. policy applies to the first member.
 func (n *network) certified(t *testing.T, policy string, names ...string) (nodes []*fakeNode) {
 	t.Helper()
-	a, err := identity.NewAuthority("town", identity.AuthorityConfig{})
+	a, err := pki.NewAuthority("town", pki.AuthorityConfig{})
 	if err != nil {
 		t.Fatal(err)
 	}
 	for i, name := range names {
 		dir := filepath.Join(t.TempDir(), name)
-		if _, err := a.Issue(dir, name, identity.Leaf{}); err != nil {
+		if _, err := a.Issue(dir, name, pki.Leaf{}); err != nil {
 			t.Fatal(err)
 		}
 		if i == 0 && policy != "" {
-			if err := os.WriteFile(filepath.Join(dir, identity.FilePolicy), []byte(policy), 0o600); err != nil {
+			if err := os.WriteFile(filepath.Join(dir, pki.FilePolicy), []byte(policy), 0o600); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -99,7 +101,7 @@ func forgedGossip(t *testing.T) {
 
 	now := uint64(time.Now().UnixNano())
 	envelope := func(from string, id codec.ID) []byte {
-		env := codec.Envelope{Kind: codec.KindGossip, ID: id, From: from, Topic: "x", Body: []byte("lie")}
+		env := wirefmt.Envelope{Kind: codec.KindGossip, ID: id, From: from, Topic: "x", Body: []byte("lie")}
 		b, err := env.Append(nil)
 		if err != nil {
 			t.Fatal(err)
@@ -111,29 +113,29 @@ func forgedGossip(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		return codec.AppendSealed(nil, seal, text)
+		return wirefmt.AppendSealed(nil, seal, text)
 	}
-	good, err := honest.all.sign(envelope("node1", codec.NewID(honest.instance, now)))
+	good, err := honest.all.sign(envelope("node1", wirefmt.NewID(honest.instance, now)))
 	if err != nil {
 		t.Fatal(err)
 	}
 	changed := bytes.Clone(good)
 	changed[len(changed)-1]++
-	old := sign(envelope("node2", codec.NewID(mallory.instance, now-uint64(time.Hour))))
+	old := sign(envelope("node2", wirefmt.NewID(mallory.instance, now-uint64(time.Hour))))
 	for name, payload := range map[string][]byte{
-		"not signed":                 envelope("node1", codec.NewID(honest.instance, now+1)),
-		"signed by another":          sign(envelope("node1", codec.NewID(honest.instance, now+1))),
+		"not signed":                 envelope("node1", wirefmt.NewID(honest.instance, now+1)),
+		"signed by another":          sign(envelope("node1", wirefmt.NewID(honest.instance, now+1))),
 		"changed":                    changed,
 		"an hour old":                old,
 		"signed for another purpose": nil,
 	} {
 		if payload == nil {
-			text := envelope("node2", codec.NewID(mallory.instance, now))
+			text := envelope("node2", wirefmt.NewID(mallory.instance, now))
 			seal, err := mallory.id.Seal("relayed message", text)
 			if err != nil {
 				t.Fatal(err)
 			}
-			payload = codec.AppendSealed(nil, seal, text)
+			payload = wirefmt.AppendSealed(nil, seal, text)
 		}
 		before := victim.all.Stats().Malformed
 		victim.post(payload)
@@ -143,7 +145,7 @@ func forgedGossip(t *testing.T) {
 	}
 	// mallory signs a message under its own name with the ID of an honest message. The honest message must still be
 	// delivered.
-	victim.post(sign(envelope("node2", codec.NewID(honest.instance, now))))
+	victim.post(sign(envelope("node2", wirefmt.NewID(honest.instance, now))))
 	victim.post(good)
 	victim.post(good)
 	synctest.Wait()
@@ -155,7 +157,7 @@ func forgedGossip(t *testing.T) {
 	}
 	// Once its ID has been evicted, a replayed message is still rejected.
 	for i := range uint64(2 * maxSpans) {
-		victim.all.ledger.add(&arrival{env: codec.Envelope{From: "node1", ID: codec.NewID(honest.instance, now+2+2*i)}})
+		victim.all.ledger.add(&arrival{env: wirefmt.Envelope{From: "node1", ID: wirefmt.NewID(honest.instance, now+2+2*i)}})
 	}
 	victim.post(good)
 	if s := victim.all.Stats(); s.GossipReceived != 2 {
@@ -175,8 +177,8 @@ func testOldSignedGossipIsRejected(t *testing.T) {
 	var log bytes.Buffer
 	victim.open(victim.got, Config{Logger: slog.New(slog.NewTextHandler(&log, nil))})
 	signedAgo := func(body string, ago time.Duration) []byte {
-		env := codec.Envelope{
-			Kind: codec.KindGossip, ID: codec.NewID(sender.instance, uint64(time.Now().Add(-ago).UnixNano())),
+		env := wirefmt.Envelope{
+			Kind: codec.KindGossip, ID: wirefmt.NewID(sender.instance, uint64(time.Now().Add(-ago).UnixNano())),
 			From: "node1", Topic: "x", Body: []byte(body),
 		}
 		payload, err := sender.all.sign(encode(t, env))
@@ -250,7 +252,7 @@ func broadcastPolicy(t *testing.T) {
 	}
 	_, err := sender.all.Reliable(t.Context(), "other", []byte("c"))
 	refused, ok := errors.AsType[*remoteError](err)
-	if !ok || refused.status != codec.StatusForbidden {
+	if !ok || refused.status != wirefmt.StatusForbidden {
 		t.Errorf("got %v, want StatusForbidden", err)
 	}
 	if _, err := sender.all.Reliable(t.Context(), "news", []byte("d")); err != nil {

@@ -9,11 +9,12 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 )
 
 func TestMalformedMessagesAreRefusedAndCounted(t *testing.T) {
-	good := codec.Envelope{Kind: codec.KindGossip, ID: codec.NewID(7, 1), From: "x", Topic: "t", Body: []byte("b")}
-	with := func(change func(*codec.Envelope)) []byte {
+	good := wirefmt.Envelope{Kind: codec.KindGossip, ID: wirefmt.NewID(7, 1), From: "x", Topic: "t", Body: []byte("b")}
+	with := func(change func(*wirefmt.Envelope)) []byte {
 		env := good
 		change(&env)
 		return encode(t, env)
@@ -21,16 +22,16 @@ func TestMalformedMessagesAreRefusedAndCounted(t *testing.T) {
 	tests := map[string][]byte{
 		"empty":          {},
 		"noise":          []byte("GET / HTTP/1.1"),
-		"trailing":       append(with(func(*codec.Envelope) {}), 0),
-		"body too large": with(func(e *codec.Envelope) { e.Body = make([]byte, 1025) }),
-		"broadcast too large": with(func(e *codec.Envelope) {
+		"trailing":       append(with(func(*wirefmt.Envelope) {}), 0),
+		"body too large": with(func(e *wirefmt.Envelope) { e.Body = make([]byte, 1025) }),
+		"broadcast too large": with(func(e *wirefmt.Envelope) {
 			e.Kind, e.Body = codec.KindBroadcast, make([]byte, DefaultMaxMessage+1)
 		}),
-		"reserved topic": with(func(e *codec.Envelope) { e.Topic = "$sys" }),
-		"for one node":   with(func(e *codec.Envelope) { e.To = "a" }),
-		"with deadline":  with(func(e *codec.Envelope) { e.Timeout = time.Second }),
-		"instance":       with(func(e *codec.Envelope) { e.ToInstance = 3 }),
-		"a request":      with(func(e *codec.Envelope) { e.Kind, e.To = codec.KindRequest, "a" }),
+		"reserved topic": with(func(e *wirefmt.Envelope) { e.Topic = "$sys" }),
+		"for one node":   with(func(e *wirefmt.Envelope) { e.To = "a" }),
+		"with deadline":  with(func(e *wirefmt.Envelope) { e.Timeout = time.Second }),
+		"instance":       with(func(e *wirefmt.Envelope) { e.ToInstance = 3 }),
+		"a request":      with(func(e *wirefmt.Envelope) { e.Kind, e.To = codec.KindRequest, "a" }),
 	}
 	for name, payload := range tests {
 		t.Run(name, func(t *testing.T) {

@@ -6,8 +6,9 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/internal/wiring"
+	"github.com/parley-mesh/parley/unicast"
 )
 
 // callTimeout limits a reliable broadcast through the gossip port if the caller's context has no deadline. Sends through
@@ -22,7 +23,7 @@ func (b *Broadcaster) sendWithoutMessenger(ctx context.Context, node string, m *
 		ctx, cancel = context.WithTimeout(ctx, callTimeout)
 		defer cancel()
 	}
-	if b.deps.versions.IsOutdated(node) {
+	if b.node.IsOutdated(node) {
 		err = b.writeUnacked(ctx, node, m)
 	} else {
 		_, err = b.port.Call(ctx, node, m.full)
@@ -32,8 +33,8 @@ func (b *Broadcaster) sendWithoutMessenger(ctx context.Context, node string, m *
 	switch {
 	case errors.Is(err, wiring.ErrNoConsumer):
 		return false, nil
-	case isCall && b.deps.translator != nil:
-		return false, b.deps.translator.ErrorFor(failure)
+	case isCall && b.mail != nil:
+		return false, b.mail.ErrorFor(failure)
 	}
 	return isHandled, err
 }
@@ -44,15 +45,15 @@ func (b *Broadcaster) acceptWithoutMessenger(ctx context.Context, from string, p
 		return errNoHandler
 	}
 	_, err := b.accept(ctx, from, payload)
-	if err == nil || b.deps.translator == nil {
+	if err == nil || b.mail == nil {
 		return err
 	}
-	status, text := b.deps.translator.ReplyFor(ctx, err)
-	return &refusal{codec.Status(status), text}
+	status, text := b.mail.ReplyFor(ctx, err)
+	return &refusal{wirefmt.Status(status), text}
 }
 
 func (b *Broadcaster) writeUnacked(ctx context.Context, node string, m *encoded) error {
-	if b.gossip.Recipients(messengerService)[node] {
+	if b.node.Recipients(unicast.ServiceRep)[node] {
 		cause := fmt.Errorf("its version of Parley takes reliable broadcasts only from a node with a Messenger; upgrade %s", node)
 		return &wiring.GossipCallError{Node: node, Outcome: wiring.NotDelivered, Err: cause}
 	}

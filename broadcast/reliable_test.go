@@ -33,7 +33,7 @@ func TestReliableReceiptListsEveryMember(t *testing.T) {
 		body := strings.Repeat("large ", 1<<20/6)
 		recipients := a.Recipients("unicast-rep")
 		dead.setDown()
-		a.all.gossip = fixedRecipients{a, recipients} // h is still a recipient, as if it died after the call started
+		a.all.node = fixedRecipients{a, recipients} // h is still a recipient, as if it died after the call started
 		receipt, err := a.all.Reliable(t.Context(), "config", []byte(body))
 		synctest.Wait()
 
@@ -84,7 +84,7 @@ func TestReliableReceiptListsEveryMember(t *testing.T) {
 	})
 }
 
-// fixedRecipients is a Gossip whose recipients do not change.
+// fixedRecipients is a node whose recipients do not change.
 type fixedRecipients struct {
 	*fakeNode
 	recipients map[string]bool
@@ -207,7 +207,7 @@ func TestReliableWriteTimeout(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newNetwork(t)
 		a := n.add("a", nil, Config{})
-		a.all.gossip = stuck{fixedRecipients{a, map[string]bool{"b": false}}}
+		a.all.node = stuck{fixedRecipients{a, map[string]bool{"b": false}}}
 		receipt, err := a.all.Reliable(context.Background(), "t", nil)
 		if !errors.Is(err, context.DeadlineExceeded) || receipt.Failed["b"] == nil {
 			t.Errorf("got receipt %+v and error %v, want b failed with DeadlineExceeded", receipt, err)
@@ -215,7 +215,7 @@ func TestReliableWriteTimeout(t *testing.T) {
 	})
 }
 
-// stuck is a Gossip whose streams block until their context is done.
+// stuck is a node whose streams block until their context is done.
 type stuck struct{ fixedRecipients }
 
 func (stuck) SendReliable(ctx context.Context, _ string, _ []byte) error {

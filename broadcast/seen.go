@@ -1,6 +1,9 @@
 package broadcast
 
-import "github.com/parley-mesh/parley/codec"
+import (
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
+)
 
 // A key identifies a message. It includes the sender's name, so that a node in a secured cluster cannot suppress
 // another's messages by reusing their IDs.
@@ -9,7 +12,7 @@ type key struct {
 	id   codec.ID
 }
 
-func keyOf(env *codec.Envelope) key { return key{env.From, env.ID} }
+func keyOf(env *wirefmt.Envelope) key { return key{env.From, env.ID} }
 
 // A window remembers the last size messages, with a value for each. When it is full, it evicts the oldest. It is not
 // safe for concurrent use.

@@ -3,17 +3,16 @@ package broadcast
 import (
 	"testing"
 
-	"pgregory.net/rapid"
-
-	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/internal/testutil/property"
+	"pgregory.net/rapid"
 )
 
 // keysOf returns the keys of the first count messages of each sender. The first sender is instance 1, and so on.
 func keysOf(count uint64, senders ...string) (keys []key) {
 	for i, sender := range senders {
 		for seq := range count {
-			keys = append(keys, key{sender, codec.NewID(uint64(i+1), seq+1)})
+			keys = append(keys, key{sender, wirefmt.NewID(uint64(i+1), seq+1)})
 		}
 	}
 	return keys

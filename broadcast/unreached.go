@@ -15,6 +15,7 @@ import (
 	"github.com/parley-mesh/parley/internal/messaging/fanout"
 	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/internal/wiring"
+	"github.com/parley-mesh/parley/unicast"
 )
 
 const (
@@ -27,16 +28,14 @@ const (
 )
 
 func (b *Broadcaster) members() (live map[string]bool, unreached map[string]error) {
-	if b.deps.roster != nil {
-		unreached = b.deps.roster.Expected("", RestartWindow)
-	}
-	live = b.gossip.Recipients(messengerService)
+	unreached = b.node.Expected("", RestartWindow)
+	live = b.node.Recipients(unicast.ServiceRep)
 	return live, b.notAmong(live, "", unreached)
 }
 
 // notAmong removes the live members from unreached. It returns nil if none is left.
 func (b *Broadcaster) notAmong(live map[string]bool, group string, unreached map[string]error) map[string]error {
-	expectedNow := sync.OnceValue(func() map[string]error { return b.deps.roster.Expected(group, RestartWindow) })
+	expectedNow := sync.OnceValue(func() map[string]error { return b.node.Expected(group, RestartWindow) })
 	for name, err := range unreached {
 		if _, ok := live[name]; ok {
 			delete(unreached, name)
@@ -72,12 +71,6 @@ func (b *Broadcaster) answerDown(ctx context.Context, _ string, group []byte) ([
 	return []byte(strings.Join(lines[:min(len(lines), maxDown)], "\n")), nil
 }
 
-// isObserver reports whether this node is an observer, and so must ask a member which nodes are down. An observer has
-// usually just joined, and gossip does not inform it of members that went down earlier.
-func (b *Broadcaster) isObserver() bool {
-	return b.deps.observing != nil && b.deps.observing.IsObserver()
-}
-
 type downList struct {
 	member string // the member that answered or, if err is set, one that did not
 	lines  []string
@@ -85,27 +78,28 @@ type downList struct {
 }
 
 // fetchDown asks a few members concurrently which nodes of an audience are down, and returns the first answer. It
-// never asks a leaf, whose own list may be incomplete.
+// never asks a leaf, whose own list may be incomplete. An observer needs this, because it has usually just joined, and
+// gossip does not inform it of members that went down earlier.
 func (b *Broadcaster) fetchDown(ctx context.Context, to audience) (list downList) {
-	if b.deps.requester == nil {
+	if b.mail == nil {
 		return list
 	}
 	plan := fanout.Plan{Parallel: downQueries, Timeout: downTimeout}
-	for _, candidates := range []map[string]bool{to.live, b.gossip.Recipients(messengerService)} {
+	for _, candidates := range []map[string]bool{to.live, b.node.Recipients(unicast.ServiceRep)} {
 		for node, hasMessenger := range candidates {
-			if hasMessenger && len(plan.Nodes) < downQueries && !b.deps.leaves.IsLeaf(node) && !slices.Contains(plan.Nodes, node) {
+			if hasMessenger && len(plan.Nodes) < downQueries && !b.node.IsLeaf(node) && !slices.Contains(plan.Nodes, node) {
 				plan.Nodes = append(plan.Nodes, node)
 			}
 		}
 	}
 	ask := func(ctx context.Context, member string) ([]byte, error) {
-		return b.deps.requester.RequestReserved(ctx, member, protocol.TopicBroadcastDown, []byte(to.group))
+		return b.mail.RequestReserved(ctx, member, protocol.TopicBroadcastDown, []byte(to.group))
 	}
 	for r := range fanout.Run(ctx, plan, ask) {
 		switch {
 		case r.Err == nil:
 			return downList{member: r.Node, lines: strings.SplitN(string(r.Value), "\n", maxDown)}
-		case b.deps.recipients != nil && b.deps.recipients.IsDeclined(r.Err):
+		case b.mail.IsDeclined(r.Err):
 			// The member does not receive broadcasts, or knows no node in the group.
 		default:
 			list = downList{member: r.Node, err: r.Err}

@@ -6,8 +6,8 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/protocol/valid"
 )
 
 // Message is a received message. The handler owns its Body and Headers.
@@ -62,7 +62,7 @@ func InGroup(group string) ListenOption {
 			return errors.New("a subscription can be in only one group")
 		}
 		l.opts.Groups = append(l.opts.Groups, group)
-		return codec.ValidGroup(group)
+		return valid.Group(group)
 	}}
 }
 

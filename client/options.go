@@ -6,6 +6,7 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/protocol/valid"
 )
 
 // CallOption is an option of a call that sends a message. If an option is invalid or does not apply to the call,
@@ -157,7 +158,7 @@ func (m *outgoing) apply(opts []CallOption) (err error) {
 	}
 	m.Reliable = m.Kind == api.KindBroadcast && !m.bestEffort
 	if m.Kind != api.KindBroadcast && m.Kind != api.KindPublish && m.query == nil {
-		if err := codec.ValidTarget(m.Node); err != nil {
+		if err := valid.Target(m.Node); err != nil {
 			return err
 		}
 	}

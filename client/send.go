@@ -6,9 +6,9 @@ import (
 	"fmt"
 	"sync"
 
-	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/control/agentconn"
 	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/protocol/valid"
 )
 
 // Send sends a message and waits until the receiver has handled it. If Send returns nil, the handler has succeeded.
@@ -80,7 +80,7 @@ func (c *Client) Broadcast(ctx context.Context, topic string, body []byte, opts 
 // That includes the local node if it is a member. An empty group is an error.
 func (c *Client) BroadcastTo(ctx context.Context, group, topic string, body []byte, opts ...CallOption) (Receipt, error) {
 	m := newOutgoing(api.KindBroadcast, group, topic, body)
-	if err := codec.ValidGroup(group); err != nil {
+	if err := valid.Group(group); err != nil {
 		return Receipt{}, publicError(ctx, m.rejected(err))
 	}
 	return c.broadcast(ctx, m, opts)

@@ -20,6 +20,7 @@ import (
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/auth/charter"
 	"github.com/parley-mesh/parley/internal/auth/fileerr"
+	"github.com/parley-mesh/parley/internal/auth/pki"
 	"github.com/parley-mesh/parley/internal/auth/trust"
 	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/net/discover"
@@ -29,8 +30,8 @@ import (
 // with [OpenSecurity] or [LoadSecurity].
 //
 // A running node reloads the files of its Identity every ten seconds, and on [Node.ReloadIdentity], so a new
-// certificate, policy or revocation list takes effect without a restart. Package rekey rotates the Keys of all
-// nodes.
+// certificate, policy or revocation list takes effect without a restart. "parley keys rotate" rotates the Keys
+// of all nodes.
 //
 // The certificate may be up to 4 KiB. If it does not fit in the gossip metadata, it is sent separately.
 type Security struct {
@@ -58,9 +59,9 @@ func securityOf(id *identity.Identity) (*Security, error) {
 		keys, err := NewKeyring(key)
 		return &Security{Identity: id, Keys: keys}, err
 	}
-	keys, err := LoadKeyring(filepath.Join(id.Dir(), identity.FileGossipKeys))
+	keys, err := LoadKeyring(filepath.Join(id.Dir(), pki.FileGossipKeys))
 	if err != nil {
-		return nil, fileerr.In(identity.FileGossipKeys, fmt.Errorf("gossip keys: %w", err))
+		return nil, fileerr.In(pki.FileGossipKeys, fmt.Errorf("gossip keys: %w", err))
 	}
 	return &Security{Identity: id, Keys: keys}, nil
 }
@@ -143,7 +144,7 @@ func (n *Node) PublishedRevocations(ctx context.Context) ([]byte, error) {
 	return friend.Of(n.identity).Published(), nil
 }
 
-// PublishRevocations distributes a revocation list from [identity.Authority.SignRevoked] to all nodes. Each
+// PublishRevocations distributes a revocation list that the CA has signed, in the format of the file revoked.signed, to all nodes. Each
 // node enforces and stores the list, and forwards it to nodes that join or return. No node can modify the list
 // or roll back to an earlier one.
 //
@@ -151,7 +152,7 @@ func (n *Node) PublishedRevocations(ctx context.Context) ([]byte, error) {
 // The value is nil if the member has the list. Otherwise, it is [ErrFailed] or the error from querying the member.
 // A query times out after 5 s (15 s with WAN), or when ctx is done.
 //
-// Nothing is sent if the error is [identity.ErrNotSigned] or [ErrClosed], if the node has no identity, or if a
+// Nothing is sent if no trusted CA has signed the list, if the error is [ErrClosed], if the node has no identity, or if a
 // newer list is already in effect. A list that revokes this node is sent, but members then stop responding to
 // the node, and the error matches [identity.ErrRevoked].
 func (n *Node) PublishRevocations(ctx context.Context, signed []byte) (map[string]error, error) {
@@ -164,7 +165,7 @@ func (n *Node) PublishRevocations(ctx context.Context, signed []byte) (map[strin
 		if err := v.Merge(signed); err != nil {
 			return nil, err
 		}
-		if !friend.Of(n.identity).HasPublished(v.Snapshot(), signed) {
+		if !pki.HasPublished(v.Snapshot(), signed) {
 			return nil, errors.New("a newer list from that CA is already in effect; sign the list again")
 		}
 		return signed, nil
@@ -245,10 +246,7 @@ func (s seedNetwork) Dial(ctx context.Context, to trust.Contact) (net.Conn, erro
 
 // AllowsMember reports whether name is a live member, and this node's policy allows that member to send the
 // given kind of message on topic.
-//
-// Deprecated:
-// Internal to Parley. Use [identity.Identity.Allows] to evaluate the policy.
-func (n *Node) AllowsMember(name, kind, topic string) bool {
-	r := n.current(name)
-	return r.Alive() && n.permits(r, func(p *identity.Peer) bool { return n.identity.Allows(p, kind, topic) })
+func (a nodeAPI) AllowsMember(name, kind, topic string) bool {
+	r := a.current(name)
+	return r.Alive() && a.permits(r, func(p *identity.Peer) bool { return a.identity.Allows(p, kind, topic) })
 }

@@ -9,20 +9,20 @@ import (
 	"time"
 
 	"github.com/hashicorp/memberlist"
-
 	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/auth/pki"
 )
 
 // largeLeaf returns options for a certificate as large as one from an RSA CA with the usual extensions.
-func largeLeaf() identity.Leaf {
+func largeLeaf() pki.Leaf {
 	tags := make(map[string]string)
 	for i := range 8 {
 		tags[fmt.Sprint("t", i)] = rand.Text() + rand.Text()
 	}
-	return identity.Leaf{Tags: tags}
+	return pki.Leaf{Tags: tags}
 }
 
-func (w *pki) startLarge(t testing.TB, name string, options ...option) *Node {
+func (w *testPKI) startLarge(t testing.TB, name string, options ...option) *Node {
 	t.Helper()
 	return start(t, name, append(options, withSecurity(w.security(t, name, largeLeaf())))...)
 }

@@ -8,15 +8,16 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cluster/internal/roster"
-	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/auth/pki"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 )
 
 // record returns a signed record of a live member with the tag role=web.
-func (w *pki) record(t testing.TB, name string, leaf identity.Leaf) *roster.Record {
+func (w *testPKI) record(t testing.TB, name string, leaf pki.Leaf) *roster.Record {
 	t.Helper()
 	addr := testRecord(name, 1, 1, Alive).Addr
-	md := codec.Metadata{Name: name, Instance: 1, Epoch: 1, Tags: map[string]string{"role": "web"}}
+	md := wirefmt.Metadata{Name: name, Instance: 1, Epoch: 1, Tags: map[string]string{"role": "web"}}
 	return roster.New(addr, signed(t, w.security(t, name, leaf), md, addr), md, nil)
 }
 
@@ -30,7 +31,7 @@ func changeIdentity(t testing.TB, id *identity.Identity, file, text string) {
 
 func TestCertificateIsVerifiedOnce(t *testing.T) {
 	w := newPKI(t)
-	id, r := w.security(t, "a", identity.Leaf{}).Identity, w.record(t, "b", identity.Leaf{})
+	id, r := w.security(t, "a", pki.Leaf{}).Identity, w.record(t, "b", pki.Leaf{})
 	must(t, certificateError(id, r))
 
 	r.Seal = []byte("a second verification would fail")
@@ -41,7 +42,7 @@ func TestCertificateIsVerifiedOnce(t *testing.T) {
 func TestVerifiedCertificateIsRevokedAndExpiresImmediately(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newPKI(t)
-		id, r := w.security(t, "a", identity.Leaf{}).Identity, w.record(t, "b", identity.Leaf{Lifetime: time.Minute})
+		id, r := w.security(t, "a", pki.Leaf{}).Identity, w.record(t, "b", pki.Leaf{Lifetime: time.Minute})
 		check := func(when string, want error) {
 			t.Helper()
 			if err := certificateError(id, r); !errors.Is(err, want) {
@@ -49,9 +50,9 @@ func TestVerifiedCertificateIsRevokedAndExpiresImmediately(t *testing.T) {
 			}
 		}
 		check("at first", nil)
-		changeIdentity(t, id, identity.FileRevoked, "node:b\n")
+		changeIdentity(t, id, pki.FileRevoked, "node:b\n")
 		check("after the revocation", identity.ErrRevoked)
-		changeIdentity(t, id, identity.FileRevoked, "# nobody\n")
+		changeIdentity(t, id, pki.FileRevoked, "# nobody\n")
 		check("after the revocation was lifted", nil)
 		time.Sleep(time.Minute - time.Nanosecond)
 		check("just before the expiry", nil)

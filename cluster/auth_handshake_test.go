@@ -16,13 +16,14 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/mlnet"
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/auth/pki"
 	"github.com/parley-mesh/parley/internal/storage/fsutil"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
-func newAuthority(t testing.TB, cluster string) *identity.Authority {
+func newAuthority(t testing.TB, cluster string) *pki.Authority {
 	t.Helper()
-	a, err := identity.NewAuthority(cluster, identity.AuthorityConfig{})
+	a, err := pki.NewAuthority(cluster, pki.AuthorityConfig{})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -30,7 +31,7 @@ func newAuthority(t testing.TB, cluster string) *identity.Authority {
 }
 
 // certify issues a certificate for name and pairs it with testKey.
-func certify(t testing.TB, a *identity.Authority, name string, leaf identity.Leaf) *Security {
+func certify(t testing.TB, a *pki.Authority, name string, leaf pki.Leaf) *Security {
 	t.Helper()
 	dir := filepath.Join(t.TempDir(), name)
 	if _, err := a.Issue(dir, name, leaf); err != nil {
@@ -50,7 +51,7 @@ func withSecurity(s *Security) option {
 // writeRevoked writes the revocation list, which takes effect when id is reloaded.
 func writeRevoked(t testing.TB, id *identity.Identity, lines string) {
 	t.Helper()
-	if err := fsutil.WriteFile(filepath.Join(id.Dir(), identity.FileRevoked), 0o600, []byte(lines)); err != nil {
+	if err := fsutil.WriteFile(filepath.Join(id.Dir(), pki.FileRevoked), 0o600, []byte(lines)); err != nil {
 		t.Fatal(err)
 	}
 }
@@ -69,8 +70,8 @@ func TestOnlyNodesWithCertificatesJoin(t *testing.T) { simulated(t, testOnlyNode
 
 func testOnlyNodesWithCertificatesJoin(t *testing.T) {
 	authority := newAuthority(t, testCluster(t))
-	a := start(t, "", withSecurity(certify(t, authority, "node1", identity.Leaf{})))
-	b := start(t, "", withSecurity(certify(t, authority, "node2", identity.Leaf{Key: identity.P256})))
+	a := start(t, "", withSecurity(certify(t, authority, "node1", pki.Leaf{})))
+	b := start(t, "", withSecurity(certify(t, authority, "node2", pki.Leaf{Key: pki.P256})))
 	join(t, b, a)
 	converge(t, a, b)
 	if a.Name() != "node1" || a.Identity().Name() != "node1" || a.Keys() == nil {
@@ -87,7 +88,7 @@ func testOnlyNodesWithCertificatesJoin(t *testing.T) {
 }
 
 func TestConfigMustMatchSecurity(t *testing.T) {
-	s := certify(t, newAuthority(t, "shop"), "node1", identity.Leaf{})
+	s := certify(t, newAuthority(t, "shop"), "node1", pki.Leaf{})
 	for _, c := range []struct {
 		field, text string
 		change      option
@@ -129,9 +130,9 @@ func TestErrorReportsClockSkewOnBothSides(t *testing.T) {
 func TestJoinExplainsAuthenticationFailure(t *testing.T) {
 	t.Parallel()
 	cluster := testCluster(t)
-	var authority, other *identity.Authority
+	var authority, other *pki.Authority
 	synctest.Test(t, func(t *testing.T) { authority, other = newAuthority(t, cluster), newAuthority(t, cluster) }) // valid in simulated time
-	good := func(t *testing.T, name string) *Security { return certify(t, authority, name, identity.Leaf{}) }
+	good := func(t *testing.T, name string) *Security { return certify(t, authority, name, pki.Leaf{}) }
 	open, keyed := func(*Config) {}, withKey(testKey)
 	type pair struct{ a, b option }
 	for _, c := range []struct {
@@ -150,7 +151,7 @@ func TestJoinExplainsAuthenticationFailure(t *testing.T) {
 		{"two keys", func(t *testing.T) pair { return pair{keyed, withKey("fedcba9876543210")} }, ErrKeyMismatch,
 			"this node's gossip key: it uses a different key", "this node's gossip key: it uses a different key"},
 		{"two authorities", func(t *testing.T) pair {
-			return pair{withSecurity(good(t, "a")), withSecurity(certify(t, other, "b", identity.Leaf{}))}
+			return pair{withSecurity(good(t, "a")), withSecurity(certify(t, other, "b", pki.Leaf{}))}
 		}, identity.ErrStranger, "b is refused: its certificate is signed by an authority", "a is refused: its certificate is signed by an authority"},
 		{"revoked", func(t *testing.T) pair {
 			s := good(t, "a")
@@ -158,7 +159,7 @@ func TestJoinExplainsAuthenticationFailure(t *testing.T) {
 			return pair{withSecurity(s), withSecurity(good(t, "b"))}
 		}, identity.ErrRevoked, "b is refused: it is revoked", `rejects this node's certificate: "it is revoked`},
 		{"expired", func(t *testing.T) pair {
-			s := certify(t, authority, "b", identity.Leaf{Lifetime: 2 * time.Second})
+			s := certify(t, authority, "b", pki.Leaf{Lifetime: 2 * time.Second})
 			time.Sleep(time.Until(s.Identity.Certificate().NotAfter.Add(time.Second)))
 			return pair{withSecurity(good(t, "a")), withSecurity(s)}
 		}, identity.ErrExpired, "b is refused: its certificate has expired", `rejects this node's certificate: "its certificate has expired`},
@@ -195,7 +196,7 @@ func TestJoinExplainsAuthenticationFailure(t *testing.T) {
 
 // A rejected peer writes its whole state before it reads the reason.
 func TestRejectedPeerWithLargeStateReadsReason(t *testing.T) {
-	n := start(t, "", withSecurity(certify(t, newAuthority(t, testCluster(t)), "a", identity.Leaf{})))
+	n := start(t, "", withSecurity(certify(t, newAuthority(t, testCluster(t)), "a", pki.Leaf{})))
 	c, err := net.Dial("tcp", n.Addr())
 	if err != nil {
 		t.Fatal(err)

@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/auth/pki"
 )
 
 func TestReadOnlyKeyFileDoesNotBlockRotation(t *testing.T) {
@@ -34,11 +34,11 @@ func TestReadOnlyKeyFileDoesNotBlockRotation(t *testing.T) {
 					data = t.TempDir()
 				}
 				run := func(secret []byte, since time.Time) *Node {
-					path := filepath.Join(t.TempDir(), identity.FileGossipKeys)
+					path := filepath.Join(t.TempDir(), pki.FileGossipKeys)
 					ring, err := NewKeyring(secret)
 					must(t, err)
 					must(t, os.WriteFile(path, encodeKeyring(ring.all(), since.UTC()), 0o600))
-					security := w.security(t, "a", identity.Leaf{})
+					security := w.security(t, "a", pki.Leaf{})
 					security.Keys, err = LoadKeyring(path)
 					must(t, err)
 					must(t, os.Remove(path))

@@ -17,6 +17,7 @@ import (
 
 	"github.com/parley-mesh/parley/cluster/internal/mlnet"
 	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/auth/pki"
 	"github.com/parley-mesh/parley/internal/auth/secretfile"
 	"github.com/parley-mesh/parley/internal/storage/fsutil"
 )
@@ -263,7 +264,7 @@ func (k *Keyring) useFallback(dataDir string, log *slog.Logger) {
 		return
 	}
 	k.fallback = &keyFallback{log: log}
-	path := filepath.Join(dataDir, identity.FileGossipKeys)
+	path := filepath.Join(dataDir, pki.FileGossipKeys)
 	if dataDir == "" || isSameFile(path, k.path) {
 		return
 	}

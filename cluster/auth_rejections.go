@@ -278,16 +278,16 @@ func (v *verifier) witnessIn(session *tls.ConnectionState) string {
 // WitnessRefusal returns the latest Refusal by a witness that this node has not listed as alive since. The result
 // remains set when other peers accept this node. It is withdrawn if the witness is dismissed or revoked.
 func (a nodeAPI) WitnessRefusal() Refusal {
-	v := a.n.verifier
+	v := a.verifier
 	r := v.witnessRefusal.Load()
-	if r == nil || !bytes.Equal(r.certificate, a.n.certificate()) {
+	if r == nil || !bytes.Equal(r.certificate, a.certificate()) {
 		return Refusal{}
 	}
 	refusal := r.Refusal
 	if refusal.Node = v.witnessIn(r.session); refusal.Node == "" {
 		return Refusal{}
 	}
-	if witness := a.n.current(refusal.Node); witness.Alive() {
+	if witness := a.current(refusal.Node); witness.Alive() {
 		if witness.Since.After(r.Time) {
 			v.witnessRefusal.CompareAndSwap(r, nil) // a later failure of the witness must not revive its refusal
 		}
@@ -300,7 +300,7 @@ func (a nodeAPI) WitnessRefusal() Refusal {
 // number at least two, and at least as many as the live members, counting this node. Unlike Stats.Refusal, the result
 // remains set when another peer accepts this node.
 func (a nodeAPI) MajorityRefusal() Refusal {
-	n := a.n
+	n := a.Node
 	n.verifier.mu.Lock()
 	refusals := n.verifier.refusals // safe to read after unlocking, because noteRefusal never modifies a stored map
 	n.verifier.mu.Unlock()

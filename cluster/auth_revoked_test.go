@@ -11,6 +11,7 @@ import (
 	"github.com/hashicorp/memberlist"
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/auth/pki"
 	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
@@ -22,7 +23,7 @@ func TestNodeWithInvalidCertificateReceivesNoGossip(t *testing.T) {
 			simulated(t, func(t *testing.T) {
 				w := newPKI(t)
 				a, b := w.start(t, "a"), w.start(t, "b")
-				out := start(t, "out", withSecurity(w.security(t, "out", identity.Leaf{Lifetime: lifetime})))
+				out := start(t, "out", withSecurity(w.security(t, "out", pki.Leaf{Lifetime: lifetime})))
 				join(t, b, a)
 				join(t, out, a)
 				converge(t, a, b, out)
@@ -74,8 +75,8 @@ func probeAs(t *testing.T, from *Node, name string, to *Node) {
 	must(t, err)
 }
 
-func renew(t *testing.T, w *pki, n *Node) {
-	_, err := w.authority.Issue(n.identity.Dir(), n.name, identity.Leaf{})
+func renew(t *testing.T, w *testPKI, n *Node) {
+	_, err := w.authority.Issue(n.identity.Dir(), n.name, pki.Leaf{})
 	must(t, err)
 	must(t, n.ReloadIdentity())
 }
@@ -112,7 +113,7 @@ func TestRevokedMemberLeavesTheList(t *testing.T) {
 func TestExpiredNodesFindEachOtherAfterRenewal(t *testing.T) {
 	testwait.Heavy(t)
 	simulated(t, func(t *testing.T) {
-		w, brief := newPKI(t), identity.Leaf{Lifetime: 10 * time.Second}
+		w, brief := newPKI(t), pki.Leaf{Lifetime: 10 * time.Second}
 		seed := w.start(t, "seed")
 		a, b := start(t, "a", withSecurity(w.security(t, "a", brief))), start(t, "b", withSecurity(w.security(t, "b", brief)))
 		join(t, a, seed)
@@ -133,12 +134,12 @@ func TestConnectionsAreCheckedOnlyWhenTheirVerdictCanChange(t *testing.T) {
 		w := newPKI(t)
 		n := w.start(t, "a")
 		time.Sleep(reloadInterval)
-		brief := w.security(t, "brief", identity.Leaf{Lifetime: 2 * time.Minute}).Identity.Certificate()
+		brief := w.security(t, "brief", pki.Leaf{Lifetime: 2 * time.Minute}).Identity.Certificate()
 		var checks atomic.Int64
 		var closed atomic.Bool
 		defer n.verifier.guard(&funcCloser{func() { closed.Store(true) }}, func() error {
 			checks.Add(1)
-			return n.identity.Remember(brief.Raw)
+			return friend.Of(n.identity).Remember(brief.Raw)
 		})()
 
 		time.Sleep(time.Minute)

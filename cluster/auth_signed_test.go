@@ -14,23 +14,25 @@ import (
 	"time"
 
 	"github.com/hashicorp/memberlist"
-
 	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/auth/pki"
+	"github.com/parley-mesh/parley/internal/friend"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
-// A pki is a CA and the gossip key that its nodes share.
-type pki struct {
-	authority *identity.Authority
+// A testPKI is a CA and the gossip key that its nodes share.
+type testPKI struct {
+	authority *pki.Authority
 	keys      *Keyring
 }
 
-func newPKI(t testing.TB) *pki {
+func newPKI(t testing.TB) *testPKI {
 	t.Helper()
-	a, err := identity.NewAuthority(testCluster(t), identity.AuthorityConfig{})
+	a, err := pki.NewAuthority(testCluster(t), pki.AuthorityConfig{})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -38,10 +40,10 @@ func newPKI(t testing.TB) *pki {
 	if err != nil {
 		t.Fatal(err)
 	}
-	return &pki{a, keys}
+	return &testPKI{a, keys}
 }
 
-func (w *pki) security(t testing.TB, name string, leaf identity.Leaf) *Security {
+func (w *testPKI) security(t testing.TB, name string, leaf pki.Leaf) *Security {
 	t.Helper()
 	dir := filepath.Join(t.TempDir(), name)
 	if _, err := w.authority.Issue(dir, name, leaf); err != nil {
@@ -54,9 +56,9 @@ func (w *pki) security(t testing.TB, name string, leaf identity.Leaf) *Security 
 	return &Security{Identity: id, Keys: w.keys}
 }
 
-func (w *pki) start(t testing.TB, name string, options ...option) *Node {
+func (w *testPKI) start(t testing.TB, name string, options ...option) *Node {
 	t.Helper()
-	s := w.security(t, name, identity.Leaf{})
+	s := w.security(t, name, pki.Leaf{})
 	return start(t, name, append([]option{func(c *Config) { c.Security = s }}, options...)...)
 }
 
@@ -141,7 +143,7 @@ func TestForgedRequestsDoNotStarveReplies(t *testing.T) {
 		join(t, evil, a)
 		converge(t, a, b, evil)
 		events := watch(t, a)
-		query := codec.ServiceQuery{Token: 1, Owner: b.Instance(), From: "a", FromInstance: a.Instance(), Stream: true}
+		query := wirefmt.ServiceQuery{Token: 1, Owner: b.Instance(), From: "a", FromInstance: a.Instance(), Stream: true}
 		services, err := query.Append(nil)
 		if err != nil {
 			t.Fatal(err)
@@ -179,7 +181,7 @@ func TestMemberReturnsAfterForgedVerdictDuringPartition(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w, partition := newPKI(t), newPartition()
 		proven := func(name string, side int) *Node {
-			s := w.security(t, name, identity.Leaf{})
+			s := w.security(t, name, pki.Leaf{})
 			return partition.start(t, name, side, func(c *Config) { c.Security = s })
 		}
 		a, evil, b := proven("a", 0), proven("evil", 0), proven("b", 1)
@@ -223,7 +225,7 @@ func TestForgedAliveMessagesAreRejected(t *testing.T) {
 		testwait.For(t, "the address is refused", func() bool { return a.Stats().Rejected.Address > 0 })
 		good()
 
-		plain := codec.Metadata{Name: "b", Instance: b.instance, Epoch: b.Epoch(), Services: map[string]string{"mail": ":666"}}
+		plain := wirefmt.Metadata{Name: "b", Instance: b.instance, Epoch: b.Epoch(), Services: map[string]string{"mail": ":666"}}
 		meta, err := plain.Append(nil)
 		if err != nil {
 			t.Fatal(err)
@@ -232,7 +234,7 @@ func TestForgedAliveMessagesAreRejected(t *testing.T) {
 		testwait.For(t, "unsigned metadata is rejected", func() bool { return a.Stats().Rejected.Unsigned > 0 })
 		good()
 
-		r := codec.Record{Addr: elsewhere, Stamp: 1 << 50, Metadata: meta}
+		r := wirefmt.Record{Addr: elsewhere, Stamp: 1 << 50, Metadata: meta}
 		if r.Seal, err = evil.identity.Seal(purposeRecord, r.Signed(nil)); err != nil {
 			t.Fatal(err)
 		}
@@ -284,7 +286,7 @@ func TestTagsDisplaceServicesFromSignedMetadata(t *testing.T) {
 		for ; ; length++ {
 			tags["t"] = strings.Repeat("x", length)
 			if err := b.SetTags(tags); err != nil {
-				if !errors.As(err, &limit) || limit.Limit != codec.MaxMetadata {
+				if !errors.As(err, &limit) || limit.Limit != wirefmt.MaxMetadata {
 					t.Fatal(err)
 				}
 				break
@@ -310,7 +312,7 @@ func TestReplayedRecordOfEarlierInstanceIsRejected(t *testing.T) {
 		w := newPKI(t)
 		a, evil := w.start(t, "a"), w.start(t, "evil")
 		join(t, evil, a)
-		s := w.security(t, "b", identity.Leaf{})
+		s := w.security(t, "b", pki.Leaf{})
 		secured := func(c *Config) { c.Security = s }
 		first := start(t, "b", secured, withEpoch(1000))
 		key, addr, record := first.key, first.transport.Advertise, recordOf(first)
@@ -346,10 +348,10 @@ func TestReplayedInstancesDoNotHideRealInstance(t *testing.T) {
 		t.Run(fmt.Sprint("come and go ", goes), func(t *testing.T) {
 			simulated(t, func(t *testing.T) {
 				w := newPKI(t)
-				a, s, addr := w.start(t, "a"), w.security(t, "b", identity.Leaf{}), netip.MustParseAddrPort("127.0.0.1:1")
+				a, s, addr := w.start(t, "a"), w.security(t, "b", pki.Leaf{}), netip.MustParseAddrPort("127.0.0.1:1")
 				last := uint64(1) // the next instance to replay
 				repeat := func() {
-					for ; announceSigned(t, a, s, codec.Metadata{Instance: last}, addr) == nil; last++ {
+					for ; announceSigned(t, a, s, wirefmt.Metadata{Instance: last}, addr) == nil; last++ {
 						if goes {
 							callbacks(a).NotifyLeave(&memberlist.Node{Name: roster.Key("b", last)})
 						}
@@ -388,7 +390,7 @@ func TestRejoinAfterClockIsSetBack(t *testing.T) {
 		w := newPKI(t)
 		a, c := w.start(t, "a"), w.start(t, "c")
 		join(t, c, a)
-		s := w.security(t, "b", identity.Leaf{})
+		s := w.security(t, "b", pki.Leaf{})
 		secured := func(c *Config) { c.Security = s }
 		first := start(t, "b", secured, withEpoch(uint64(time.Now().Add(24*time.Hour).UnixMilli())))
 		join(t, first, a)
@@ -409,7 +411,7 @@ func TestSecondNodeStopsWhenNodesShareCertificate(t *testing.T) {
 		for _, epochs := range [][2]uint64{{1000, 2000}, {2000, 1000}} {
 			w := newPKI(t)
 			a := w.start(t, "a")
-			s := w.security(t, "b", identity.Leaf{})
+			s := w.security(t, "b", pki.Leaf{})
 			var nodes []*Node
 			for _, epoch := range epochs {
 				n := start(t, "b", func(c *Config) { c.Security = s }, withEpoch(epoch))
@@ -427,7 +429,7 @@ func TestRevokedOrExpiredMemberIsRejected(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newPKI(t)
 		a, b := w.start(t, "a"), w.start(t, "b")
-		brief := w.security(t, "brief", identity.Leaf{Lifetime: 8 * time.Second})
+		brief := w.security(t, "brief", pki.Leaf{Lifetime: 8 * time.Second})
 		c := start(t, "brief", func(c *Config) { c.Security = brief })
 		join(t, b, a)
 		join(t, c, a)
@@ -443,14 +445,14 @@ func TestRevokedOrExpiredMemberIsRejected(t *testing.T) {
 		if err := a.ReloadIdentity(); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := a.Lookup("b", "mail"); !errors.Is(err, identity.ErrRevoked) || len(a.Recipients("mail")) > 1 {
+		if _, err := a.Lookup("b", "mail"); !errors.Is(err, identity.ErrRevoked) || len(friend.Of(a).Recipients("mail")) > 1 {
 			t.Errorf("Lookup right after the revocation: got %v, want ErrRevoked and b not among the recipients", err)
 		}
 		refused("b", identity.ErrRevoked)
 		writeRevoked(t, a.identity, "# nobody") // the node reloads the file automatically
 		waitStatus(t, a, "b", Alive)
 		refused("brief", identity.ErrExpired)
-		if _, err := w.authority.Issue(brief.Identity.Dir(), "brief", identity.Leaf{Tags: map[string]string{"role": "guest"}}); err != nil {
+		if _, err := w.authority.Issue(brief.Identity.Dir(), "brief", pki.Leaf{Tags: map[string]string{"role": "guest"}}); err != nil {
 			t.Fatal(err)
 		}
 		if _, err := brief.Identity.Reload(); err != nil {
@@ -512,7 +514,7 @@ func TestNodeReportsRejectionOfItsCertificate(t *testing.T) {
 			t.Errorf("Lookup of an unknown node: got %v, want ErrUnknownNode with a's refusal", err)
 		}
 
-		if _, err := w.authority.Issue(b.identity.Dir(), "b", identity.Leaf{}); err != nil {
+		if _, err := w.authority.Issue(b.identity.Dir(), "b", pki.Leaf{}); err != nil {
 			t.Fatal(err)
 		}
 		if err := b.ReloadIdentity(); err != nil {
@@ -542,7 +544,7 @@ func TestRevocationBetweenAcceptingAndApplyingRecord(t *testing.T) {
 			t.Fatal(err)
 		}
 		d.NotifyUpdate(&peer)
-		if _, err := a.Lookup("b", "mail"); !errors.Is(err, identity.ErrRevoked) || len(a.Recipients("mail")) > 0 {
+		if _, err := a.Lookup("b", "mail"); !errors.Is(err, identity.ErrRevoked) || len(friend.Of(a).Recipients("mail")) > 0 {
 			t.Errorf("Lookup: got %v, want ErrRevoked and no recipients", err)
 		}
 	})
@@ -553,7 +555,7 @@ func TestRevocationBetweenAcceptingAndApplyingRecord(t *testing.T) {
 func TestRejoinAfterStolenCertificateIsRevoked(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newPKI(t)
-		a, stolen, renewed := w.start(t, "a"), w.security(t, "b", identity.Leaf{}), w.security(t, "b", identity.Leaf{})
+		a, stolen, renewed := w.start(t, "a"), w.security(t, "b", pki.Leaf{}), w.security(t, "b", pki.Leaf{})
 		thief := start(t, "b", withSecurity(stolen), withEpoch(maxEpoch))
 		join(t, thief, a)
 		converge(t, a, thief)
@@ -571,14 +573,14 @@ func TestRejoinAfterStolenCertificateIsRevoked(t *testing.T) {
 }
 
 // signed returns the signed record that an instance would gossip about itself.
-func signed(t testing.TB, s *Security, md codec.Metadata, addr netip.AddrPort) []byte {
+func signed(t testing.TB, s *Security, md wirefmt.Metadata, addr netip.AddrPort) []byte {
 	t.Helper()
 	md.Name, md.Epoch = s.Identity.Name(), md.Instance
 	encoded, err := md.Append(nil)
 	if err != nil {
 		t.Fatal(err)
 	}
-	r := codec.Record{Addr: addr, Stamp: 1, Metadata: encoded}
+	r := wirefmt.Record{Addr: addr, Stamp: 1, Metadata: encoded}
 	if r.Seal, err = s.Identity.Seal(purposeRecord, r.Signed(nil)); err != nil {
 		t.Fatal(err)
 	}
@@ -590,7 +592,7 @@ func signed(t testing.TB, s *Security, md codec.Metadata, addr netip.AddrPort) [
 }
 
 // announceSigned delivers a signed record to n through the memberlist callbacks.
-func announceSigned(t testing.TB, n *Node, s *Security, md codec.Metadata, addr netip.AddrPort) error {
+func announceSigned(t testing.TB, n *Node, s *Security, md wirefmt.Metadata, addr netip.AddrPort) error {
 	t.Helper()
 	peer := &memberlist.Node{Name: roster.Key(s.Identity.Name(), md.Instance), Addr: addr.Addr().AsSlice(), Port: addr.Port(), PMin: 1, PMax: 5, PCur: 2, DMax: 1}
 	peer.Meta = signed(t, s, md, addr)
@@ -602,10 +604,10 @@ func TestNewInstancesAreRateLimitedPerName(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newPKI(t)
 		a, addr := w.start(t, "a"), netip.MustParseAddrPort("127.0.0.1:1")
-		mallory, began := w.security(t, "mallory", identity.Leaf{}), time.Now()
+		mallory, began := w.security(t, "mallory", pki.Leaf{}), time.Now()
 		var taken [2]int
 		for i := range uint64(6 * instanceRate.Burst) {
-			md := codec.Metadata{Instance: i + 1, Observer: i%2 == 1}
+			md := wirefmt.Metadata{Instance: i + 1, Observer: i%2 == 1}
 			if err := announceSigned(t, a, mallory, md, addr); err == nil {
 				taken[i%2]++
 			} else if !errors.Is(err, errInstances) {
@@ -627,7 +629,7 @@ func TestNewInstancesAreRateLimitedPerName(t *testing.T) {
 			t.Errorf("got %d pending liveness checks, want at most 1", checked)
 		}
 		a.mu.RUnlock()
-		if err := announceSigned(t, a, w.security(t, "b", identity.Leaf{}), codec.Metadata{Instance: 1}, addr); err != nil {
+		if err := announceSigned(t, a, w.security(t, "b", pki.Leaf{}), wirefmt.Metadata{Instance: 1}, addr); err != nil {
 			t.Error(err)
 		}
 	})
@@ -671,7 +673,7 @@ func BenchmarkForty(b *testing.B) {
 	w := newPKI(b)
 	var proven [nodes]*Security
 	for i := range proven {
-		proven[i] = w.security(b, fmt.Sprint("node", i), identity.Leaf{})
+		proven[i] = w.security(b, fmt.Sprint("node", i), pki.Leaf{})
 	}
 	for _, kind := range []string{"plain", "proven"} {
 		b.Run(kind, func(b *testing.B) {
@@ -732,7 +734,7 @@ func TestInstanceCannotMove(t *testing.T) {
 		w := newPKI(t)
 		a, b := w.start(t, "a"), w.start(t, "b")
 		join(t, b, a)
-		r, err := codec.ParseRecord(recordOf(b))
+		r, err := wirefmt.ParseRecord(recordOf(b))
 		must(t, err)
 		r.Addr, r.Stamp = netip.MustParseAddrPort("127.0.0.9:9"), r.Stamp+1
 		seal, err := b.identity.Seal(purposeRecord, r.Signed(nil))

@@ -14,14 +14,14 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/mlnet"
 	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/cluster/internal/wire"
-	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
 // forgedAlive returns an unencrypted memberlist alive message for a new node.
 func forgedAlive(t testing.TB, n *Node, name string) []byte {
 	t.Helper()
-	md := codec.Metadata{Name: name, Instance: 9, Epoch: 1}
+	md := wirefmt.Metadata{Name: name, Instance: 9, Epoch: 1}
 	meta, err := md.Append(nil)
 	if err != nil {
 		t.Fatal(err)

@@ -13,6 +13,7 @@ import (
 
 	"github.com/parley-mesh/parley/cluster/internal/seeds"
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/internal/testutil/freeport"
 )
 
@@ -58,7 +59,7 @@ func TestBadConfig(t *testing.T) {
 		})
 	}
 	var limit *codec.LimitError
-	if _, err := Start(Config{Name: "a", Tags: tags}); !errors.As(err, &limit) || limit.Limit != codec.MaxMetadata {
+	if _, err := Start(Config{Name: "a", Tags: tags}); !errors.As(err, &limit) || limit.Limit != wirefmt.MaxMetadata {
 		t.Errorf("oversized tags: got %v, want a LimitError for MaxMetadata", err)
 	}
 }

@@ -20,8 +20,6 @@ import (
 	"github.com/parley-mesh/parley/internal/net/underlay"
 )
 
-var _ underlay.Inspector = (*dialer)(nil)
-
 const (
 	// A peer must authenticate on a connection within authTimeout plus authRoundTrips round trips.
 	authTimeout    = 2500 * time.Millisecond

@@ -8,7 +8,7 @@ import (
 
 	"github.com/parley-mesh/parley/cluster/internal/dial"
 	"github.com/parley-mesh/parley/cluster/internal/wire"
-	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/auth/pki"
 	"github.com/parley-mesh/parley/internal/net/underlay"
 )
 
@@ -45,7 +45,7 @@ func TestRelayLeadsOnlyToSharedPortsOfLiveMembers(t *testing.T) {
 		if len(unshared()) > 0 {
 			t.Error("the other port was dialed")
 		}
-		s.setFile(identity.FileRevoked, "node:server", s.home1)
+		s.setFile(pki.FileRevoked, "node:server", s.home1)
 		want("a revoked member", ask(s.home1, request(s.server, 7001)), underlay.ErrNoRoute)
 	})
 }

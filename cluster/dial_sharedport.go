@@ -15,9 +15,9 @@ import (
 // Connections to services are multiplexed over the gossip port. The caller sends a preamble with the target instance
 // and the service's advertised port. This file serves the local node's ports, and dial.go dials those of other nodes.
 
-func (d *dialer) shareForeign(port uint16) (stop func()) { return d.ports.ShareForeign(port) }
+func (d *dialer) shareForeign(port uint16) (stop func()) { return d.ports.shareForeign(port) }
 
-func (d *dialer) Share(ln net.Listener) net.Listener { return d.ports.Share(ln) }
+func (d *dialer) Share(ln net.Listener) net.Listener { return d.ports.share(ln) }
 
 func (d *dialer) dialOwnPort(ctx context.Context, port uint16) (net.Conn, error) {
 	return d.node.settings.network.DialContext(ctx, d.ownAddr(port).String())
@@ -45,7 +45,7 @@ func (d *dialer) ownAddr(port uint16) netip.AddrPort {
 }
 
 func (d *dialer) port(number uint16) func(context.Context, net.Conn) {
-	switch listener, foreign := d.ports.Find(number); {
+	switch listener, foreign := d.ports.find(number); {
 	case listener != nil:
 		return func(ctx context.Context, conn net.Conn) { listener.Deliver(conn, ctx.Done()) }
 	case foreign || d.isMailboxPort(number):

@@ -27,8 +27,7 @@ var (
 	// leaf without a home, returns this error instead of ErrUnknownNode or ErrEmptyGroup; see LookupError.NoHome.
 	ErrNotFetched = await.ErrNotFetched
 
-	// ErrFailed means that the member stopped responding. The error has a method NodeFailed() bool that returns true,
-	// so other packages can detect it without importing this one.
+	// ErrFailed means that the member stopped responding.
 	ErrFailed error = failedError("node has failed")
 
 	// ErrUnproven means that the member's certificate has expired or was revoked; the wrapping error reports
@@ -230,15 +229,3 @@ func (e *GossipBusyError) Error() string {
 		ErrGossipBusy, e.Rate, e.Members, e.RetryAfter.Round(10*time.Millisecond))
 }
 func (e *GossipBusyError) Unwrap() error { return ErrGossipBusy }
-
-// GoneSince returns the time at which the node left or failed, and reports whether that time is set.
-//
-// Deprecated:
-// Internal to Parley. Use the Since field.
-func (e *LookupError) GoneSince() (time.Time, bool) { return e.Since, !e.Since.IsZero() }
-
-// NodeInstance returns the instance ID of the node that the error refers to, or 0 if it is not set.
-//
-// Deprecated:
-// Internal to Parley. Use the Instance field.
-func (e *LookupError) NodeInstance() uint64 { return e.Instance }

@@ -12,8 +12,8 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/mlnet"
 	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/cluster/internal/wire"
-	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/auth/access"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/internal/wiring"
 )
 
@@ -23,7 +23,7 @@ import (
 const writeTimeout = 30 * time.Second
 
 // statusNoConsumer answers a call to a node without a consumer. No consumer returns this status itself.
-const statusNoConsumer = codec.StatusWrongNode
+const statusNoConsumer = wirefmt.StatusWrongNode
 
 func (p *gossipPort) Call(ctx context.Context, node string, request []byte) ([]byte, error) {
 	r, err := p.recipient(ctx, node)
@@ -31,7 +31,7 @@ func (p *gossipPort) Call(ctx context.Context, node string, request []byte) ([]b
 		return nil, p.finish(node, &wiring.GossipCallError{Outcome: wiring.NotDelivered, Err: err})
 	}
 	reply, failure := p.links.Call(ctx, r.Key, func(ctx context.Context) (*control.Conn, error) { return p.dialLink(ctx, r) }, request)
-	if failure != nil && codec.Status(failure.Status) == statusNoConsumer {
+	if failure != nil && wirefmt.Status(failure.Status) == statusNoConsumer {
 		failure.Err = wiring.ErrNoConsumer
 	}
 	return reply, p.finish(node, failure)
@@ -128,15 +128,15 @@ func (p *gossipPort) serveLink(conn *control.Conn, stream *mlnet.ControlStream, 
 	release()
 	p.guard(conn, stream, from)
 	permit := n.gate.Permit(func() error { return n.verifier.checkGuard(conn) })
-	return p.server.Serve(ctx, conn, from, func(ctx context.Context, request []byte) (codec.Status, []byte) {
+	return p.server.Serve(ctx, conn, from, func(ctx context.Context, request []byte) (wirefmt.Status, []byte) {
 		if err := permit.Await(ctx); err != nil { // waits while this node may have missed a revocation
-			return codec.StatusBusy, []byte(err.Error())
+			return wirefmt.StatusBusy, []byte(err.Error())
 		}
 		return p.answer(ctx, from, request)
 	})
 }
 
-func (p *gossipPort) answer(ctx context.Context, from string, request []byte) (codec.Status, []byte) {
+func (p *gossipPort) answer(ctx context.Context, from string, request []byte) (wirefmt.Status, []byte) {
 	c := p.consumer.Load()
 	if c == nil {
 		p.node.count(&p.node.stats.InboundIgnored)
@@ -145,15 +145,15 @@ func (p *gossipPort) answer(ctx context.Context, from string, request []byte) (c
 	reply, err := c.Answer(ctx, from, request)
 	refusal, isRefusal := errors.AsType[interface {
 		error
-		ReplyStatus() codec.Status
+		ReplyStatus() wirefmt.Status
 	}](err)
 	switch {
 	case err == nil:
-		return codec.StatusOK, reply
+		return wirefmt.StatusOK, reply
 	case isRefusal:
 		return refusal.ReplyStatus(), []byte(err.Error())
 	case ctx.Err() != nil:
-		return codec.StatusTimeout, []byte(err.Error())
+		return wirefmt.StatusTimeout, []byte(err.Error())
 	}
-	return codec.StatusHandlerError, []byte(err.Error())
+	return wirefmt.StatusHandlerError, []byte(err.Error())
 }

@@ -20,10 +20,9 @@ import (
 	"time"
 
 	"github.com/hashicorp/memberlist"
-
 	"github.com/parley-mesh/parley/cluster/internal/mlnet"
 	"github.com/parley-mesh/parley/cluster/internal/wire"
-	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 )
 
 // Each test in this file checks an assumption that this package makes about memberlist, and its comment names the
@@ -295,7 +294,7 @@ func TestMemberlistUpdateAndLeave(t *testing.T) {
 		time.Sleep(5 * time.Second)
 		r.expect("sent after the timeout", min(r.count("a", wire.KindAlive, "first"), r.count("a", wire.KindDead, "self")), r.config.RetransmitMult)
 		r.expect("the leave replaces the update", r.count("a", wire.KindAlive, "second") <= 1, true)
-		r.expect("limit of metadata", memberlist.MetaMaxSize, codec.MaxMetadata)
+		r.expect("limit of metadata", memberlist.MetaMaxSize, wirefmt.MaxMetadata)
 	})
 }
 
@@ -333,7 +332,7 @@ func TestMemberlistDeliversNewestFirst(t *testing.T) {
 // mlnet's dialing code, sendRejection, wire.StreamSize and explainExchange rely on this.
 func TestMemberlistOutboundStreams(t *testing.T) {
 	withRig(t, func(r *rig) {
-		r.meta = strings.Repeat("x", codec.MaxMetadata)
+		r.meta = strings.Repeat("x", wirefmt.MaxMetadata)
 		must(r.t, r.UpdateNode(0))
 		r.onDial(func(to memberlist.Address, timeout time.Duration) (net.Conn, error) {
 			r.expect("name", to.Name, "a")

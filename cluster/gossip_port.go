@@ -55,10 +55,7 @@ func newGossipPort(n *Node) *gossipPort {
 }
 
 // GossipPort returns what package broadcast needs to send and receive through the node's gossip port.
-//
-// Deprecated:
-// Internal to Parley. Use package broadcast, or [Node.Share] for state.
-func (n *Node) GossipPort() wiring.GossipPort { return n.port }
+func (a nodeAPI) GossipPort() wiring.GossipPort { return a.port }
 
 func (p *gossipPort) Peers() *wiring.GossipPeers {
 	p.mu.Lock()

@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"github.com/parley-mesh/parley/cluster/internal/wire"
-	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/internal/testutil/fuzzing"
 )
 
@@ -18,8 +18,8 @@ func FuzzReceive(f *testing.F) {
 	fuzzing.Add(f, []byte{})
 	fuzzing.Add(f, wire.Offer{From: 7, Digest: 1, For: 8}.Msg())
 	fuzzing.Add(f, wire.UserMsg(wire.MsgFull, []byte{wire.FullName}))
-	q := codec.ServiceQuery{Token: 1, Owner: 1, From: "node2", FromInstance: 7}
-	a := codec.ServiceAnswer{Token: 1, Owner: 7, Revision: 1, Total: 1, Services: []codec.Service{{Name: "a", Endpoint: ":1"}}}
+	q := wirefmt.ServiceQuery{Token: 1, Owner: 1, From: "node2", FromInstance: 7}
+	a := wirefmt.ServiceAnswer{Token: 1, Owner: 7, Revision: 1, Total: 1, Services: []wirefmt.Service{{Name: "a", Endpoint: ":1"}}}
 	for kind, parts := range map[byte]func([]byte) ([]byte, error){wire.MsgQuery: q.Append, wire.MsgAnswer: a.Append} {
 		b, err := parts([]byte{wire.MsgVersion, kind})
 		if err != nil {

@@ -11,7 +11,8 @@ import (
 
 	"github.com/parley-mesh/parley/cluster/internal/seeds"
 	"github.com/parley-mesh/parley/cluster/internal/wire"
-	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol/valid"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/internal/wiring"
 )
@@ -156,7 +157,7 @@ func TestInboxIsBounded(t *testing.T) {
 func TestReceiveMalformed(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		n := start(t, "node1")
-		bad := [][]byte{nil, {1}, {1, 1}, {2, 1, 0}, {1, 99, 0}, {1, wire.MsgQueryWithRecord, 1}, {1, wire.MsgGoodbye, 1}, wire.UserMsg(wire.MsgGoodbye, make([]byte, 8+codec.MaxName+1))}
+		bad := [][]byte{nil, {1}, {1, 1}, {2, 1, 0}, {1, 99, 0}, {1, wire.MsgQueryWithRecord, 1}, {1, wire.MsgGoodbye, 1}, wire.UserMsg(wire.MsgGoodbye, make([]byte, 8+valid.MaxName+1))}
 		for _, b := range bad {
 			n.handleMsg(b)
 		}
@@ -175,7 +176,7 @@ func TestWriteToStalledPeerCanBeInterrupted(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		peer := aliveOf(t, &codec.Metadata{Name: "mute", Instance: 7, Epoch: 1})
+		peer := aliveOf(t, &wirefmt.Metadata{Name: "mute", Instance: 7, Epoch: 1})
 		peer.Port = uint16(h.Port)
 		must(t, deliverAlive(a, peer))
 		cause := errors.New("enough")

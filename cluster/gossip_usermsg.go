@@ -7,12 +7,11 @@ import (
 	"time"
 
 	"github.com/hashicorp/memberlist"
-
 	"github.com/parley-mesh/parley/cluster/internal/pace"
 	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/cluster/internal/wire"
-	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/net/underlay"
+	"github.com/parley-mesh/parley/internal/protocol/valid"
 )
 
 // This file sends and dispatches user messages, which are Parley's own messages that memberlist delivers.
@@ -28,7 +27,7 @@ func (n *Node) handleMsg(msg []byte) {
 	case wire.MsgOffer:
 		n.port.handleOffer(payload)
 	case wire.MsgGoodbye:
-		if len(payload) < 8 || len(payload) > 8+codec.MaxName {
+		if len(payload) < 8 || len(payload) > 8+valid.MaxName {
 			n.count(&n.stats.Malformed)
 			return
 		}

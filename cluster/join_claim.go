@@ -26,7 +26,7 @@ const claimTime = 2 * time.Second
 func (j *joiner) isNewcomer() bool { return !j.node.view.hasMetPeer() && !j.node.settings.Observer }
 
 // ReleaseName lets a newcomer take the name while this node is still shutting down.
-func (a nodeAPI) ReleaseName() { a.n.joiner.isReleased.Store(true) }
+func (a nodeAPI) ReleaseName() { a.joiner.isReleased.Store(true) }
 
 // answerClaim returns the address of the running node that has the asker's name, or else whether the asker
 // replaces a node that the cluster knows.

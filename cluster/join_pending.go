@@ -13,7 +13,9 @@ import (
 
 // This file decides whether a node that has met no other node is a cluster of one, or has yet to find its cluster.
 
-func (a nodeAPI) CheckJoined() error { return a.n.checkJoined() }
+// CheckJoined returns a *NotJoinedError if the node has seeds or remembers members, and has reached no other node
+// since it started.
+func (a nodeAPI) CheckJoined() error { return a.checkJoined() }
 
 // checkJoined returns a *wiring.NotJoinedError if the node expects other nodes, and has met none since it started.
 func (n *Node) checkJoined() error {

@@ -5,7 +5,7 @@ import (
 	"testing"
 
 	"github.com/parley-mesh/parley/cluster/internal/roster"
-	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/internal/wiring"
 )
 
@@ -14,7 +14,7 @@ func TestObserverHasNotJoinedUntilItsOnlyMemberAnswers(t *testing.T) {
 	addr := netip.MustParseAddrPort(gone.Addr())
 	must(t, gone.Close())
 	observer := start(t, "observer", asObserver)
-	member := roster.New(addr, nil, codec.Metadata{Name: "gone", Instance: 1, Epoch: 1}, nil)
+	member := roster.New(addr, nil, wirefmt.Metadata{Name: "gone", Instance: 1, Epoch: 1}, nil)
 	observer.mu.Lock()
 	observer.storeLocked(member.With(roster.Alive))
 	observer.mu.Unlock()

@@ -80,18 +80,22 @@ func (h *homes) delayRedialLocked(lost *homeConn) {
 	}
 }
 
+// RedialWindow returns the period over which leaves should spread their dials when all of them need to connect. It
+// is zero on a member, in a small fleet, and without a home.
 func (a nodeAPI) RedialWindow() (window time.Duration) {
-	a.n.mu.RLock()
-	defer a.n.mu.RUnlock()
-	for _, hc := range a.n.homes.conns {
+	a.mu.RLock()
+	defer a.mu.RUnlock()
+	for _, hc := range a.homes.conns {
 		window = max(window, hc.redialWindow)
 	}
 	return window
 }
 
+// CheckUplink reports whether this node is a leaf with a home that answers its heartbeats in time. On a
+// power-saving leaf, it also triggers a heartbeat, so that the next result is up to date.
 func (a nodeAPI) CheckUplink() bool {
-	a.n.mu.RLock()
-	defer a.n.mu.RUnlock()
-	a.n.homes.checkLocked()
-	return slices.ContainsFunc(a.n.homes.conns, func(hc *homeConn) bool { return !hc.conn.IsLate() })
+	a.mu.RLock()
+	defer a.mu.RUnlock()
+	a.homes.checkLocked()
+	return slices.ContainsFunc(a.homes.conns, func(hc *homeConn) bool { return !hc.conn.IsLate() })
 }

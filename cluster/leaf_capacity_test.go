@@ -18,7 +18,7 @@ type fleetSite struct {
 
 func withFleetSite(t *testing.T, server option, test func(*testing.T, *fleetSite)) {
 	simulated(t, func(t *testing.T) {
-		s := &fleetSite{guardSite: &guardSite{t: t, pki: newPKI(t)}}
+		s := &fleetSite{guardSite: &guardSite{t: t, testPKI: newPKI(t)}}
 		s.home1 = s.start("s1", server)
 		s.servers = []*Node{s.home1, s.join("s2", server), s.join("s3", server)}
 		time.Sleep(5 * time.Second)

@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cluster/internal/wire"
-	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/internal/wiring"
 )
 
@@ -56,7 +56,7 @@ func (d *demand) gapLocked(target string, isAnswered bool) *LookupError {
 // though the homes have answered. n.mu is held.
 func (n *Node) observerGapLocked(target string) *LookupError {
 	name := target
-	if target == "*" || codec.IsGroup(target) {
+	if target == "*" || protocol.IsGroup(target) {
 		name = ""
 	}
 	var why wiring.ObserverGap

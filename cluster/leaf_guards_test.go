@@ -19,11 +19,11 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/control"
 	"github.com/parley-mesh/parley/cluster/internal/dial"
 	"github.com/parley-mesh/parley/cluster/internal/wire"
-	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/auth/pki"
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/net/underlay"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
@@ -33,7 +33,7 @@ import (
 // A guardSite has two leaves, their two homes, and a member that accepts no leaves.
 type guardSite struct {
 	t                          *testing.T
-	pki                        *pki
+	testPKI                    *testPKI
 	hosts                      int
 	home1, home2, server, a, b *Node
 }
@@ -46,7 +46,7 @@ func takesLeaves(count int) option { return func(c *Config) { c.MaxLeaves = coun
 
 func withGuardSite(t *testing.T, test func(*testing.T, *guardSite)) {
 	simulated(t, func(t *testing.T) {
-		s := &guardSite{t: t, pki: newPKI(t)}
+		s := &guardSite{t: t, testPKI: newPKI(t)}
 		s.home1 = s.start("home1")
 		s.home2, s.server = s.join("home2"), s.join("server", takesLeaves(-1))
 		s.a, s.b = s.join("a", forcedLeaf, throughHomes), s.join("b", forcedLeaf, throughHomes)
@@ -64,7 +64,7 @@ func (s *guardSite) newAddress() string {
 
 func (s *guardSite) start(name string, options ...option) *Node {
 	s.t.Helper()
-	return s.pki.start(s.t, name, append(options, withBind(s.newAddress()), onLAN)...)
+	return s.testPKI.start(s.t, name, append(options, withBind(s.newAddress()), onLAN)...)
 }
 
 func (s *guardSite) join(name string, options ...option) *Node {
@@ -239,7 +239,7 @@ func TestConnectRequestMustBeSignedFreshAndUnused(t *testing.T) {
 
 func TestLeafCallsBackOnlyRequesterOrHome(t *testing.T) {
 	withGuardSite(t, func(t *testing.T, s *guardSite) {
-		s.setFile(identity.FilePolicy, "node:home1 home *", s.a)
+		s.setFile(pki.FilePolicy, "node:home1 home *", s.a)
 		for meet, what := range map[string]string{
 			"server": "a member that is no home", "b": "a leaf", "home2": "a home that the policy excludes", "10.0.0.99": "an address",
 		} {
@@ -401,7 +401,7 @@ func entryAt(home, leaf *Node) wire.Entry {
 func TestOnlyItsPresentHomesKeepALeafListed(t *testing.T) {
 	withGuardSite(t, func(t *testing.T, s *guardSite) {
 		former := entryAt(s.home2, s.a)
-		s.setFile(identity.FilePolicy, "node:home1 home *", s.a)
+		s.setFile(pki.FilePolicy, "node:home1 home *", s.a)
 		testwait.For(t, "the leaf lists one home", func() bool {
 			m, _ := s.server.Member("a")
 			return slices.Equal(m.Homes, []string{"home1"})
@@ -430,7 +430,7 @@ func TestHomeCannotAlterLeafRecord(t *testing.T) {
 		r := s.a.record(s.a.key)
 		md := r.Metadata
 		md.Tags = map[string]string{"role": "admin"}
-		envelope := codec.Record{Addr: r.Addr, Stamp: r.Stamp + 1}
+		envelope := wirefmt.Record{Addr: r.Addr, Stamp: r.Stamp + 1}
 		var err error
 		envelope.Metadata, err = md.Append(nil)
 		must(t, err)
@@ -518,12 +518,12 @@ func TestLeafCannotTakeOverControlConnectionOfAnother(t *testing.T) {
 
 func TestHomeLimitsControlConnections(t *testing.T) {
 	withGuardSite(t, func(t *testing.T, s *guardSite) {
-		s.setFile(identity.FilePolicy, "node:home* home *", s.a, s.b) // keeps a and b away from the new home
+		s.setFile(pki.FilePolicy, "node:home* home *", s.a, s.b) // keeps a and b away from the new home
 		small := s.join("small", takesLeaves(maxConnsOfName+1))
 		admitted := func(name string, instances int) (count int) {
 			n := s.start(name, forcedLeaf)
 			for i := range uint64(instances) {
-				md := codec.Metadata{Name: name, Instance: 1 + i, Epoch: 1, Leaf: true}
+				md := wirefmt.Metadata{Name: name, Instance: 1 + i, Epoch: 1, Leaf: true}
 				if _, err := s.hello(n, small, signed(t, n.settings.Security, md, n.address())); err == nil {
 					count++
 				}
@@ -567,7 +567,7 @@ func TestLeafRateBoundsAllSplicesOfAName(t *testing.T) {
 	withGuardSite(t, func(t *testing.T, s *guardSite) {
 		metered := s.join("metered", func(c *Config) { c.LeafRate = rate })
 		c := s.start("c", forcedLeaf)
-		s.setFile(identity.FilePolicy, "node:metered home *", c)
+		s.setFile(pki.FilePolicy, "node:metered home *", c)
 		_, err := c.Join(t.Context(), metered.Addr())
 		must(t, err)
 		arrived := make(chan struct{}, 2)
@@ -605,12 +605,12 @@ func TestRevocationClosesLeafConnections(t *testing.T) {
 		c := s.join("c", forcedLeaf)
 		from, to, unrelated := s.dial(s.a, "b", "shared"), s.dial(s.b, "a", "shared"), s.dial(c, "b", "shared")
 
-		s.setFile(identity.FileRevoked, "node:a", s.server)
+		s.setFile(pki.FileRevoked, "node:a", s.server)
 		s.wantStatus(s.server, "a", Failed)
 		s.deliverEntry("home1", s.server, entryAt(s.home1, s.a))
 		s.wantStatus(s.server, "a", Failed)
 
-		s.setFile(identity.FileRevoked, "node:a", s.home1, s.home2)
+		s.setFile(pki.FileRevoked, "node:a", s.home1, s.home2)
 		if !closesSoon(from) || !closesSoon(to) || closesSoon(unrelated) {
 			t.Errorf("got closed: outbound %v, inbound %v, unrelated %v; want true, true, false", closesSoon(from), closesSoon(to), closesSoon(unrelated))
 		}
@@ -628,7 +628,7 @@ func TestPolicyRestrictsHomes(t *testing.T) {
 	const onlyHome1 = "node:home1 home *"
 	t.Run("at the leaf", func(t *testing.T) {
 		withGuardSite(t, func(t *testing.T, s *guardSite) {
-			s.setFile(identity.FilePolicy, onlyHome1, s.a)
+			s.setFile(pki.FilePolicy, onlyHome1, s.a)
 			time.Sleep(time.Minute)
 			s.wantHomes(s.a, "home1")
 			if _, err := s.a.homes.connect(t.Context(), nil, s.home2.address(), func() {}); err == nil || !strings.Contains(err.Error(), "policy") {
@@ -642,7 +642,7 @@ func TestPolicyRestrictsHomes(t *testing.T) {
 			conn, err := s.dialPort(s.b, "home2", s.a, 7001)
 			must(t, err)
 			defer conn.Close()
-			s.setFile(identity.FilePolicy, onlyHome1, s.home2)
+			s.setFile(pki.FilePolicy, onlyHome1, s.home2)
 			if !closesSoon(conn) {
 				t.Error("home2 still relays the connection")
 			}
@@ -652,10 +652,10 @@ func TestPolicyRestrictsHomes(t *testing.T) {
 	})
 	t.Run("at a member", func(t *testing.T) {
 		withGuardSite(t, func(t *testing.T, s *guardSite) {
-			s.setFile(identity.FilePolicy, "node:nobody home *", s.server)
+			s.setFile(pki.FilePolicy, "node:nobody home *", s.server)
 			time.Sleep(time.Minute)
 			s.wantStatus(s.server, "a", Failed)
-			s.setFile(identity.FilePolicy, onlyHome1, s.server)
+			s.setFile(pki.FilePolicy, onlyHome1, s.server)
 			time.Sleep(time.Minute)
 			s.wantStatus(s.server, "a", Alive)
 		})

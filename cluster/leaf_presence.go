@@ -16,6 +16,7 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/internal/auth/charter"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/friend"
 )
 
 // presence derives liveness from the reports of homes, for the nodes that memberlist does not probe. It reads each
@@ -212,7 +213,7 @@ func (pr *presence) verifyEntry(entry wire.Entry) (r *roster.Record, list wire.H
 		return nil, list, nil
 	}
 	if len(entry.Certificate) > 0 {
-		_ = n.identity.Remember(entry.Certificate) // if the certificate is invalid, parseRecord fails too
+		_ = friend.Of(n.identity).Remember(entry.Certificate) // if the certificate is invalid, parseRecord fails too
 	}
 	r, err = n.verifier.parseRecord(entry.Record, netip.AddrPort{})
 	if err == nil && r.Key != entry.Key {

@@ -15,10 +15,9 @@ type topicDirectory struct {
 }
 
 var (
-	_ wiring.TopicSource[Member] = nodeAPI{}
-	_ wiring.TopicDirectory      = (*topicDirectory)(nil)
-	_ topicdir.Host              = (*topicDirectory)(nil)
-	_ controlProtocol            = (*topicDirectory)(nil)
+	_ wiring.TopicDirectory = (*topicDirectory)(nil)
+	_ topicdir.Host         = (*topicDirectory)(nil)
+	_ controlProtocol       = (*topicDirectory)(nil)
 )
 
 func newTopicDirectory(n *Node) *topicDirectory {
@@ -28,13 +27,15 @@ func newTopicDirectory(n *Node) *topicDirectory {
 	return d
 }
 
+// TopicDirectory returns the node's directory, which works only if the node has an identity.
 func (a nodeAPI) TopicDirectory() wiring.TopicDirectory {
-	a.n.topicDirectory.MarkUsed()
-	return a.n.topicDirectory
+	return a.topicDirectory
 }
 
+// Gossipers is like Node.Members, but omits leaves and is unordered. Its cost does not depend on the number of
+// leaves.
 func (a nodeAPI) Gossipers() (members []Member) {
-	for _, r := range a.n.gossipers() {
+	for _, r := range a.gossipers() {
 		members = append(members, newMember(r))
 	}
 	return members

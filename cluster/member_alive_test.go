@@ -12,12 +12,12 @@ import (
 	"time"
 
 	"github.com/hashicorp/memberlist"
-
 	"github.com/parley-mesh/parley/cluster/internal/pace"
 	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/net/underlay"
 	"github.com/parley-mesh/parley/internal/protocol"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/internal/testutil/fuzzing"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
@@ -32,14 +32,14 @@ func (*impostor) LocalState(bool) []byte            { return []byte("something e
 func (*impostor) MergeRemoteState(_ []byte, _ bool) {}
 
 func TestMemberWithInvalidMetadataIsRejected(t *testing.T) {
-	meta := func(md codec.Metadata) []byte {
+	meta := func(md wirefmt.Metadata) []byte {
 		b, err := md.Append(nil)
 		if err != nil {
 			t.Fatal(err)
 		}
 		return b
 	}
-	honest := codec.Metadata{Name: "node9", Instance: 9, Epoch: 1}
+	honest := wirefmt.Metadata{Name: "node9", Instance: 9, Epoch: 1}
 	for _, c := range []struct {
 		what, name string
 		meta       []byte
@@ -107,7 +107,7 @@ func TestNotifyAliveValidatesAddressAndProtocol(t *testing.T) {
 		{"delegate protocol", func(p *memberlist.Node) { p.DMin, p.DMax, p.DCur = 1, 1, 1 }, func(r Rejected) uint64 { return r.Protocol }},
 	} {
 		t.Run(c.what, func(t *testing.T) {
-			peer := aliveOf(t, &codec.Metadata{Name: "node2", Instance: 7, Epoch: 1})
+			peer := aliveOf(t, &wirefmt.Metadata{Name: "node2", Instance: 7, Epoch: 1})
 			c.change(peer)
 			before := n.Stats().Rejected
 			err := d.NotifyAlive(peer)
@@ -125,7 +125,7 @@ func TestNotifyAliveValidatesAddressAndProtocol(t *testing.T) {
 
 // No alive message puts an invalid record into the table.
 func FuzzNotifyAlive(f *testing.F) {
-	md := codec.Metadata{Name: "node2", Instance: 7, Epoch: 1, Tags: map[string]string{"a": "b"}, Services: map[string]string{"s": ":1"}}
+	md := wirefmt.Metadata{Name: "node2", Instance: 7, Epoch: 1, Tags: map[string]string{"a": "b"}, Services: map[string]string{"s": ":1"}}
 	meta, err := md.Append(nil)
 	if err != nil {
 		f.Fatal(err)
@@ -141,7 +141,7 @@ func FuzzNotifyAlive(f *testing.F) {
 		f.Fatal(err)
 	}
 	fuzzing.Add(f, roster.Key("node2", 7), meta, []byte{10, 0, 0, 1}, uint16(7946), byte(2))
-	own := aliveOf(f, &codec.Metadata{Name: "node1", Instance: 7, Epoch: 1, Leaving: true})
+	own := aliveOf(f, &wirefmt.Metadata{Name: "node1", Instance: 7, Epoch: 1, Leaving: true})
 	fuzzing.Add(f, own.Name, own.Meta, []byte(own.Addr), own.Port, byte(2))
 	fuzzing.Add(f, "", []byte{}, []byte{}, uint16(0), byte(0))
 	n := isolated(f)
@@ -288,7 +288,7 @@ func TestPacketsDuringStart(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		s := &slowCreate{Network: process(t, "127.0.0.1:0")}
 		for _, name := range []string{"b", "c"} {
-			peer := aliveOf(t, &codec.Metadata{Name: name, Instance: 1, Epoch: 1})
+			peer := aliveOf(t, &wirefmt.Metadata{Name: name, Instance: 1, Epoch: 1})
 			s.packets = append(s.packets, aliveMessage(peer.Name, 1, string(peer.Meta)))
 		}
 		cfg := Config{Name: "a", MaxMembers: 2, Logger: testLog(t), hooks: hooks{memberlist: func(c *memberlist.Config) { s.config = c }}}
@@ -306,7 +306,7 @@ func TestIgnoredInstancesAreLimited(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		n := start(t, "a")
 		for i := range uint64(instanceRate.Burst + 10) {
-			peer := aliveOf(t, &codec.Metadata{Name: "b", Instance: i + 1})
+			peer := aliveOf(t, &wirefmt.Metadata{Name: "b", Instance: i + 1})
 			n.transport.Inject(aliveMessage(peer.Name, 0, string(peer.Meta)))
 		}
 		if synctest.Wait(); n.Stats().Rejected.Members != 10 {

@@ -12,10 +12,10 @@ import (
 
 	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/cluster/internal/wire"
-	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/auth/charter"
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/friend"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 )
 
 // conflicts resolves name conflicts, in which the cluster lists another instance (run of a node) under this node's
@@ -178,7 +178,7 @@ func (c *conflicts) raiseEpoch(over uint64) error {
 		epoch = over + 1
 	}
 	return n.publisher.update("raise the epoch", func() error {
-		return n.publisher.setLocked(func(md *codec.Metadata) { md.Epoch = epoch })
+		return n.publisher.setLocked(func(md *wirefmt.Metadata) { md.Epoch = epoch })
 	})
 }
 

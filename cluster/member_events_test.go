@@ -5,7 +5,9 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 	"testing"
+	"time"
 
 	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
@@ -197,6 +199,58 @@ func TestSecondLoopOverEventsReturnsImmediately(t *testing.T) {
 		}
 		for e := range events {
 			t.Errorf("a second loop got %+v", e)
+		}
+	})
+}
+
+func TestWatchYieldsTheLiveMembers(t *testing.T) {
+	simulated(t, func(t *testing.T) {
+		a := start(t, "a")
+		var updates []string
+		done := make(chan struct{})
+		go func() {
+			defer close(done)
+			for members := range a.Watch(t.Context()) {
+				var line []string
+				for _, m := range members {
+					line = append(line, m.Name+m.Tags["zone"])
+					m.Tags["zone"] = "mine"
+				}
+				updates = append(updates, strings.Join(line, " "))
+			}
+		}()
+		after := func(err error) {
+			t.Helper()
+			if err != nil {
+				t.Fatal(err)
+			}
+			time.Sleep(time.Minute)
+		}
+		join := func(name string) *Node {
+			n := start(t, name)
+			_, err := n.Join(t.Context(), a.Addr())
+			after(err)
+			return n
+		}
+		after(nil)
+		b, c := join("b"), join("c")
+		after(b.SetTags(map[string]string{"zone": "1"}))
+		after(b.Leave(t.Context()))
+		after(c.Close())
+		after(a.Close())
+		<-done
+		if want := []string{"a", "a b", "a b c", "a b1 c", "a c", "a"}; !slices.Equal(updates, want) {
+			t.Errorf("got the updates %q, want %q", updates, want)
+		}
+	})
+}
+
+func TestWatchEndsWithItsContext(t *testing.T) {
+	simulated(t, func(t *testing.T) {
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		if updates := slices.Collect(start(t, "a").Watch(ctx)); len(updates) != 1 {
+			t.Errorf("got %d updates, want 1", len(updates))
 		}
 	})
 }

@@ -6,13 +6,12 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cluster/internal/roster"
-	"github.com/parley-mesh/parley/internal/wiring"
 )
 
-var _ wiring.InstanceWatcher = nodeAPI{}
-
+// AwaitServices waits for a background fetch of node's services, unless that fetch is overdue. The result is the
+// time at which the node entered its current status in the member list.
 func (a nodeAPI) AwaitServices(ctx context.Context, node string) (since time.Time) {
-	n := a.n
+	n := a.Node
 	n.awaitTable(ctx, func() (until time.Time) {
 		r := n.table.Current(node)
 		if r == nil {
@@ -29,8 +28,11 @@ func (a nodeAPI) AwaitServices(ctx context.Context, node string) (since time.Tim
 	return since
 }
 
+// HasLeft reports whether an instance has left gracefully. With wait, if the instance is still listed as alive,
+// it waits a few gossip intervals for its leave message. An instance that was replaced while it is shutting down
+// then also counts as having left.
 func (a nodeAPI) HasLeft(ctx context.Context, node string, instance uint64, wait bool) (hasLeft bool) {
-	n, key := a.n, roster.Key(node, instance)
+	n, key := a.Node, roster.Key(node, instance)
 	ctx, decided := context.WithCancel(ctx)
 	defer decided()
 	n.mu.RLock()

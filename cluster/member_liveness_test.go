@@ -8,8 +8,8 @@ import (
 
 	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/cluster/internal/wire"
-	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/auth/pki"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/internal/testutil/fuzzing"
 )
 
@@ -66,9 +66,9 @@ func TestRestartCausesNoChecks(t *testing.T) {
 func TestChecksOfOneNameAreLimited(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newPKI(t)
-		a, mallory := w.start(t, "a"), w.security(t, "mallory", identity.Leaf{})
+		a, mallory := w.start(t, "a"), w.security(t, "mallory", pki.Leaf{})
 		for i := range uint64(100) {
-			a.mergeRecord(signed(t, mallory, codec.Metadata{Instance: i + 1}, netip.AddrPortFrom(loopback, 9)))
+			a.mergeRecord(signed(t, mallory, wirefmt.Metadata{Instance: i + 1}, netip.AddrPortFrom(loopback, 9)))
 			time.Sleep(10 * time.Millisecond)
 		}
 		if checks := a.Stats().Asked; checks == 0 || checks > 16 || len(a.Members()) != 1 {
@@ -84,9 +84,9 @@ func TestRestartInFullCluster(t *testing.T) {
 		join(t, b, a)
 		must(t, b.Close())
 		waitStatus(t, a, "b", Failed)
-		operator := w.security(t, "operator", identity.Leaf{})
+		operator := w.security(t, "operator", pki.Leaf{})
 		for i := range uint64(4) { // replayed observers
-			if err := announceSigned(t, a, operator, codec.Metadata{Instance: i + 1, Observer: true}, netip.AddrPortFrom(loopback, 9)); (err == errFull) != (i == 3) {
+			if err := announceSigned(t, a, operator, wirefmt.Metadata{Instance: i + 1, Observer: true}, netip.AddrPortFrom(loopback, 9)); (err == errFull) != (i == 3) {
 				t.Fatalf("observer %d: got %v, want errFull only for observer 3", i, err)
 			}
 		}

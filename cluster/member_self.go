@@ -15,9 +15,10 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/servicesync"
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/auth/pki"
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/friend"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 )
 
 // publisher maintains this node's own record: it applies changes, signs the record, and passes it to memberlist and
@@ -26,7 +27,7 @@ type publisher struct {
 	node *Node
 
 	// Node.mu guards the next four fields, which change together with this node's record in the table.
-	metadata codec.Metadata
+	metadata wirefmt.Metadata
 	own      servicesync.Own // services that are not in the metadata
 	encoded  []byte          // encoded form of metadata
 	signer   []byte          // the certificate that the record is signed with
@@ -81,15 +82,15 @@ func (p *publisher) update(op string, change func() error) (err error) {
 
 // fitLocked is like setLocked, but makes space if the signed metadata is too large. It first moves the services out of
 // the metadata. If that is not enough, it replaces a large certificate with its fingerprint. Node.mu is held.
-func (p *publisher) fitLocked(change func(*codec.Metadata)) error {
+func (p *publisher) fitLocked(change func(*wirefmt.Metadata)) error {
 	n := p.node
 	err := p.setLocked(change)
 	if n.identity == nil || !overLimit(err) {
 		return err
 	}
-	var moved []codec.Service
+	var moved []wirefmt.Service
 	for name, endpoint := range p.metadata.Services {
-		moved = append(moved, codec.Service{Name: name, Endpoint: endpoint})
+		moved = append(moved, wirefmt.Service{Name: name, Endpoint: endpoint})
 	}
 	if len(moved) > 0 && p.changeOwnLocked(moved...) == nil {
 		return p.fitLocked(change)
@@ -105,18 +106,18 @@ func (p *publisher) fitLocked(change func(*codec.Metadata)) error {
 }
 
 // refreshRecordLocked stores a new record if there is none yet or the certificate has changed. Node.mu is held.
-func (p *publisher) refreshRecordLocked() error { return p.fitLocked(func(*codec.Metadata) {}) }
+func (p *publisher) refreshRecordLocked() error { return p.fitLocked(func(*wirefmt.Metadata) {}) }
 
 func overLimit(err error) bool { return errors.As(err, new(*codec.LimitError)) }
 
 // Node.mu is held.
-func (p *publisher) setLocked(change func(*codec.Metadata)) error {
+func (p *publisher) setLocked(change func(*wirefmt.Metadata)) error {
 	return p.setWithLocked(p.own, change)
 }
 
 // setWithLocked changes the metadata and the additional services, and stores this node's new record. A new
 // certificate alone also counts as a change. On error, nothing changes. Node.mu is held.
-func (p *publisher) setWithLocked(own servicesync.Own, change func(*codec.Metadata)) error {
+func (p *publisher) setWithLocked(own servicesync.Own, change func(*wirefmt.Metadata)) error {
 	n := p.node
 	md := p.metadata
 	signer := n.certificate()
@@ -124,7 +125,7 @@ func (p *publisher) setWithLocked(own servicesync.Own, change func(*codec.Metada
 	change(&md)
 	also := md.Also
 	md.Also = p.fittingAddresses(md)
-	md.SetFilter(own.All, own.Len(), codec.MaxMetadata-p.signingOverhead())
+	md.SetFilter(own.All, own.Len(), wirefmt.MaxMetadata-p.signingOverhead())
 	encoded, err := md.Append(nil)
 	if err != nil {
 		return err
@@ -152,9 +153,9 @@ func (p *publisher) setWithLocked(own servicesync.Own, change func(*codec.Metada
 }
 
 // fittingAddresses returns as many of md.Also as fit in the record. Tags and services take priority.
-func (p *publisher) fittingAddresses(md codec.Metadata) []netip.Addr {
+func (p *publisher) fittingAddresses(md wirefmt.Metadata) []netip.Addr {
 	md.Revision = 0 // measure without the revision and the service filter; a zero revision omits both
-	space := codec.MaxMetadata - p.signingOverhead() - revisionSize
+	space := wirefmt.MaxMetadata - p.signingOverhead() - revisionSize
 	for ; len(md.Also) > 0; md.Also = md.Also[:len(md.Also)-1] {
 		if encoded, err := md.Append(nil); err == nil && len(encoded) <= space {
 			return md.Also
@@ -175,9 +176,9 @@ func (p *publisher) signingOverhead() int {
 	case n.identity == nil:
 		return 0
 	case p.shortSeals.Load():
-		return codec.RecordSize(addr, 0, identity.MaxShortSeal)
+		return wirefmt.RecordSize(addr, 0, pki.MaxShortSeal)
 	default:
-		return codec.RecordSize(addr, 0, friend.Of(n.identity).SealSize())
+		return wirefmt.RecordSize(addr, 0, friend.Of(n.identity).SealSize())
 	}
 }
 
@@ -186,13 +187,13 @@ func (p *publisher) sign(encoded []byte, hasRevision bool, lastStamp uint64) ([]
 	if p.node.identity == nil {
 		return encoded, nil
 	}
-	r := codec.Record{Addr: p.node.transport.Advertise, Stamp: max(lastStamp+1, uint64(time.Now().UnixMilli())), Metadata: encoded}
+	r := wirefmt.Record{Addr: p.node.transport.Advertise, Stamp: max(lastStamp+1, uint64(time.Now().UnixMilli())), Metadata: encoded}
 	size := len(encoded) + p.signingOverhead()
 	if !hasRevision {
 		size += revisionSize
 	}
-	if size > codec.MaxMetadata {
-		return nil, &codec.LimitError{What: "signed metadata", Size: size, Limit: codec.MaxMetadata}
+	if size > wirefmt.MaxMetadata {
+		return nil, &codec.LimitError{What: "signed metadata", Size: size, Limit: wirefmt.MaxMetadata}
 	}
 	var err error
 	if r.Seal, err = p.newSeal(purposeRecord, r.Signed(nil)); err != nil {

@@ -13,12 +13,11 @@ import (
 	"time"
 
 	"github.com/hashicorp/memberlist"
-
 	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/cluster/internal/wire"
-	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/auth/pki"
 	"github.com/parley-mesh/parley/internal/friend"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
@@ -37,7 +36,7 @@ func TestJoinAndFail(t *testing.T) {
 		if !errors.Is(err, ErrFailed) || !errors.As(err, &failed) || !failed.NodeFailed() || !strings.Contains(err.Error(), " ago, at ") {
 			t.Errorf("Lookup of a failed node: got %v, want ErrFailed with the time and address", err)
 		}
-		if names := slices.Sorted(maps.Keys(nodes[0].Recipients("x"))); !slices.Equal(names, []string{"node2"}) {
+		if names := slices.Sorted(maps.Keys(friend.Of(nodes[0]).Recipients("x"))); !slices.Equal(names, []string{"node2"}) {
 			t.Errorf("got recipients %v, want [node2]", names)
 		}
 		for name, want := range map[string]bool{"node1": false, "node2": true, "node3": false, "unknown": false} {
@@ -88,7 +87,7 @@ func TestLeave(t *testing.T) {
 // A goodbye can arrive in metadata, in a packet or in a state exchange.
 func TestLateGoodbyeCorrectsFailedToLeft(t *testing.T) {
 	t.Parallel()
-	md := codec.Metadata{Name: "node2", Instance: 7, Epoch: 1}
+	md := wirefmt.Metadata{Name: "node2", Instance: 7, Epoch: 1}
 	leaving := md
 	leaving.Leaving = true
 	for name, say := range map[string]func(n *Node){
@@ -133,7 +132,7 @@ func TestLateGoodbyeCorrectsFailedToLeft(t *testing.T) {
 }
 
 // aliveOf returns the node that memberlist would pass to the callbacks for md.
-func aliveOf(t testing.TB, md *codec.Metadata) *memberlist.Node {
+func aliveOf(t testing.TB, md *wirefmt.Metadata) *memberlist.Node {
 	meta, err := md.Append(nil)
 	if err != nil {
 		t.Fatal(err)
@@ -207,7 +206,7 @@ func TestObserver(t *testing.T) {
 			join(t, client, nodes[0])
 			for _, n := range nodes {
 				testwait.For(t, "the observer is counted", func() bool { return n.Stats().Observers == 1 })
-				if _, known := n.Member(end.name); known || len(n.Members()) != 2 || len(n.Recipients("mail")) != 1 {
+				if _, known := n.Member(end.name); known || len(n.Members()) != 2 || len(friend.Of(n).Recipients("mail")) != 1 {
 					t.Errorf("%s lists the observer", n.Name())
 				}
 				if _, err := n.Lookup(end.name, "mail"); !errors.Is(err, ErrUnknownNode) {
@@ -263,7 +262,7 @@ func TestConcurrentUse(t *testing.T) {
 				},
 				func() { _, _ = n.Lookup("node2", "mail") },
 				func() { _ = n.Stats() },
-				func() { _ = n.Recipients("mail") },
+				func() { _ = friend.Of(n).Recipients("mail") },
 				func() { _ = n.Advertise("mail", ":1234"); _ = n.Withdraw("mail") },
 				func() { _ = n.SetTags(map[string]string{"t": time.Now().String()[:19]}) },
 				func() { _, _ = n.port.Call(ctx, "node1", []byte("hello")) },
@@ -305,7 +304,7 @@ func TestCrashLoopLeavesOneLiveInstance(t *testing.T) {
 				securities := make(map[string]*Security)
 				if w := newPKI(t); proven {
 					for _, name := range []string{"a", "b", "looper"} {
-						securities[name] = w.security(t, name, identity.Leaf{})
+						securities[name] = w.security(t, name, pki.Leaf{})
 					}
 				}
 				begin := func(name string) *Node {
@@ -352,7 +351,7 @@ func TestManyObservers(t *testing.T) {
 		join(t, b, a)
 		advertiseMany(t, b, 50) // most do not fit in the metadata
 		converge(t, a, b)
-		operator := w.security(t, "operator", identity.Leaf{})
+		operator := w.security(t, "operator", pki.Leaf{})
 		observers := make([]*Node, 4)
 		for i := range observers {
 			observers[i] = start(t, "operator", asObserver, func(c *Config) { c.Security = operator })

@@ -53,7 +53,7 @@ func (n *Node) isTooOldLocked(key string) bool {
 	return wasRefused && key != n.key && (r == nil || !r.Gossiped)
 }
 
-func (a nodeAPI) IsOutdated(node string) bool { return isOutdated(a.n.current(node)) }
+func (a nodeAPI) IsOutdated(node string) bool { return isOutdated(a.current(node)) }
 
 // isOutdated reports whether r, which may be nil, is the record of a node at commit 7218594.
 func isOutdated(r *roster.Record) bool {

@@ -11,10 +11,9 @@ import (
 	"time"
 
 	"github.com/hashicorp/memberlist"
-
 	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/cluster/internal/wire"
-	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
@@ -83,7 +82,7 @@ type lenientMember struct {
 func (m *lenientMember) LocalState(bool) []byte { return (&wire.State{From: m.from}).Append(nil) }
 
 func startLenient(t *testing.T, name string, delegateMax uint8) *memberlist.Memberlist {
-	meta, err := (&codec.Metadata{Name: name, Instance: 1, Epoch: 1}).Append(nil)
+	meta, err := (&wirefmt.Metadata{Name: name, Instance: 1, Epoch: 1}).Append(nil)
 	must(t, err)
 	cfg := lanConfig()
 	cfg.Name, cfg.BindAddr, cfg.BindPort, cfg.AdvertisePort = roster.Key(name, 1), "127.0.0.1", 0, 0

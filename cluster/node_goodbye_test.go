@@ -15,7 +15,7 @@ import (
 // promptLeave is the longest that Leave may take when all members answer.
 const promptLeave = 100 * time.Millisecond
 
-// A starter is either start or pki.start.
+// A starter is either start or testPKI.start.
 type starter = func(testing.TB, string, ...option) *Node
 
 // plainAndSecured runs a simulated test without and with certificates.

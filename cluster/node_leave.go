@@ -13,8 +13,8 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/mlnet"
 	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/cluster/internal/wire"
-	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 )
 
 // Leave leaves the cluster gracefully and closes the node. Other members immediately list it as [Left]. If the
@@ -157,7 +157,7 @@ const minGoodbyes = 64
 // up to limit for an acknowledgment.
 func (n *Node) sayGoodbye(ctx context.Context, limit time.Duration) bool {
 	n.mu.Lock()
-	if err := n.publisher.setLocked(func(md *codec.Metadata) { md.Leaving = true }); err != nil {
+	if err := n.publisher.setLocked(func(md *wirefmt.Metadata) { md.Leaving = true }); err != nil {
 		n.log.Error("cannot sign the leave announcement; other members will list this node as failed", "err", err)
 	}
 	n.mu.Unlock()

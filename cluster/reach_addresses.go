@@ -9,8 +9,8 @@ import (
 
 	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/cluster/internal/seeds"
-	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/net/underlay"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 )
 
 // addresses holds the addresses in this node's signed record. With Config.Advertise, only local is set.
@@ -58,7 +58,7 @@ func (re *reachability) signLocked(own addresses, leaf bool) error {
 		all = []netip.Addr{own.mapped.ip, own.local, own.other}
 	}
 	all = slices.Compact(slices.DeleteFunc(all, func(ip netip.Addr) bool { return !ip.IsValid() }))
-	err := n.publisher.fitLocked(func(md *codec.Metadata) {
+	err := n.publisher.fitLocked(func(md *wirefmt.Metadata) {
 		md.Leaf = leaf
 		md.Home = md.Home && !leaf
 		md.Also = all[1:]

@@ -17,7 +17,7 @@ func (s *guardSite) joinUnableToDial(name string, target *Node) *Node {
 
 func TestOneFailedDialBackDoesNotDemoteMember(t *testing.T) {
 	simulated(t, func(t *testing.T) {
-		s := &guardSite{t: t, pki: newPKI(t)}
+		s := &guardSite{t: t, testPKI: newPKI(t)}
 		s.home1 = s.start("home1")
 		server := s.join("server")
 		s.joinUnableToDial("blind", server)
@@ -35,7 +35,7 @@ func TestOneFailedDialBackDoesNotDemoteMember(t *testing.T) {
 // proves that the node is reachable, so it must stay a member.
 func TestInboundStreamDuringCheckPreventsDemotion(t *testing.T) {
 	simulated(t, func(t *testing.T) {
-		s := &guardSite{t: t, pki: newPKI(t)}
+		s := &guardSite{t: t, testPKI: newPKI(t)}
 		s.home1 = s.start("home1")
 		server := s.join("server")
 		open := network(t).Firewall(server.address().Addr(), nil)
@@ -52,11 +52,11 @@ func TestInboundStreamDuringCheckPreventsDemotion(t *testing.T) {
 
 func TestNeighboursBehindANewFirewallBecomeLeaves(t *testing.T) {
 	simulated(t, func(t *testing.T) {
-		s := &guardSite{t: t, pki: newPKI(t)}
+		s := &guardSite{t: t, testPKI: newPKI(t)}
 		s.home1 = s.start("home1")
 		var neighbours []*Node
 		for _, name := range []string{"7001", "7002", "7003"} {
-			n := s.pki.start(t, "at"+name, withBind("10.0.1.1:"+name), onLAN)
+			n := s.testPKI.start(t, "at"+name, withBind("10.0.1.1:"+name), onLAN)
 			_, err := n.Join(t.Context(), s.home1.Addr())
 			must(t, err)
 			neighbours = append(neighbours, n)

@@ -12,6 +12,8 @@ import (
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/net/underlay"
+	"github.com/parley-mesh/parley/internal/protocol/valid"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 )
 
 // Advertise registers a service of this node for discovery with [Node.Lookup] and [Node.Providers], replacing
@@ -62,7 +64,7 @@ func (n *Node) SetTags(tags map[string]string) error {
 		if err != nil {
 			return err
 		}
-		return n.publisher.fitLocked(func(md *codec.Metadata) { md.Tags = all })
+		return n.publisher.fitLocked(func(md *wirefmt.Metadata) { md.Tags = all })
 	})
 }
 
@@ -118,34 +120,34 @@ func (p *publisher) atOwnAddress(endpoint string) string {
 
 // offerLocked adds a service to the metadata if it fits, and to p.own otherwise. Node.mu is held.
 func (p *publisher) offerLocked(service, endpoint string) error {
-	if err := cmp.Or(codec.ValidService(service), codec.ValidEndpoint(endpoint)); err != nil || p.own.Get(service) == endpoint {
+	if err := cmp.Or(valid.Service(service), codec.ValidEndpoint(endpoint)); err != nil || p.own.Get(service) == endpoint {
 		return err
 	}
 	fits := p.metadata.Services[service] != "" || p.own.Get(service) == "" && p.fitsMetadataLocked(service, endpoint)
 	// The metadata format allows only SP addresses.
 	if fits && (Endpoint{URL: endpoint}).IsSP() {
-		if err := p.setLocked(func(md *codec.Metadata) { md.Services[service] = endpoint }); !overLimit(err) {
+		if err := p.setLocked(func(md *wirefmt.Metadata) { md.Services[service] = endpoint }); !overLimit(err) {
 			return err
 		}
 	}
-	return p.changeOwnLocked(codec.Service{Name: service, Endpoint: endpoint})
+	return p.changeOwnLocked(wirefmt.Service{Name: service, Endpoint: endpoint})
 }
 
 // Node.mu is held.
 func (p *publisher) retractLocked(service string) error {
 	if p.own.Get(service) != "" {
-		return p.changeOwnLocked(codec.Service{Name: service})
+		return p.changeOwnLocked(wirefmt.Service{Name: service})
 	}
-	return p.setLocked(func(md *codec.Metadata) { delete(md.Services, service) })
+	return p.setLocked(func(md *wirefmt.Metadata) { delete(md.Services, service) })
 }
 
 // changeOwnLocked changes the services that are not in the metadata. On error, nothing changes. Node.mu is held.
-func (p *publisher) changeOwnLocked(changes ...codec.Service) error {
+func (p *publisher) changeOwnLocked(changes ...wirefmt.Service) error {
 	own, err := p.own.Change(changes...)
 	if err != nil {
 		return err
 	}
-	return p.setWithLocked(own, func(md *codec.Metadata) {
+	return p.setWithLocked(own, func(md *wirefmt.Metadata) {
 		for _, c := range changes {
 			delete(md.Services, c.Name)
 		}

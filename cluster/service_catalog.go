@@ -9,8 +9,8 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/cluster/internal/servicesync"
 	"github.com/parley-mesh/parley/cluster/internal/wire"
-	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 )
 
 // catalog manages the services that do not fit into gossip metadata. It decides when to fetch them from peers, answers
@@ -40,7 +40,7 @@ var streamAnswerRate = pace.Rate{Every: 150 * time.Millisecond, Burst: 1}
 // nameAnswerRate limits the answers sent over streams to all instances of one name.
 var nameAnswerRate = pace.Rate{Every: 150 * time.Millisecond, Burst: 8}
 
-func (c *catalog) sendQuery(ctx context.Context, owner *roster.Record, q codec.ServiceQuery) {
+func (c *catalog) sendQuery(ctx context.Context, owner *roster.Record, q wirefmt.ServiceQuery) {
 	n := c.node
 	n.count(&n.stats.Services.Asked)
 	q.From, q.FromInstance = n.name, n.instance
@@ -69,7 +69,7 @@ func (c *catalog) sendQuery(ctx context.Context, owner *roster.Record, q codec.S
 func (c *catalog) handleQuery(record, payload []byte) {
 	n := c.node
 	request := n.verifier.parseRequest(wire.MsgQuery, payload)
-	q, err := codec.ParseServiceQuery(request.Body)
+	q, err := wirefmt.ParseServiceQuery(request.Body)
 	// Reject a UDP query that includes a record, because the reply would go to any address that the record claims. A
 	// leaf accepts such a query, because its home routes the reply.
 	if err != nil || record != nil && !q.Stream && !n.isLeaf() {
@@ -95,7 +95,7 @@ func (c *catalog) handleQuery(record, payload []byte) {
 
 // answer sends the answer to q in a packet if possible, and otherwise over a stream. It returns false if a limit
 // prevents the stream.
-func (c *catalog) answer(to *roster.Record, q codec.ServiceQuery) bool {
+func (c *catalog) answer(to *roster.Record, q wirefmt.ServiceQuery) bool {
 	if !q.Stream && c.sendAnswer(to, q, false) {
 		return true
 	}
@@ -109,7 +109,7 @@ func (c *catalog) answer(to *roster.Record, q codec.ServiceQuery) bool {
 // startStreamAnswer sends the answer over a stream in the background, or returns false if the memory budget is
 // exhausted. The budget is divided by host, so a peer that reads slowly delays only its own host's answers, however
 // many node names it uses.
-func (c *catalog) startStreamAnswer(to *roster.Record, q codec.ServiceQuery) bool {
+func (c *catalog) startStreamAnswer(to *roster.Record, q wirefmt.ServiceQuery) bool {
 	n := c.node
 	const connection = 64 << 10 // estimated memory per connection, in bytes
 	ctx, release := context.WithCancel(n.ctx)
@@ -141,7 +141,7 @@ func (c *catalog) answerTime(r *roster.Record) time.Duration {
 
 // sendAnswer answers q. It returns false, without sending, if stream is false and the answer does not fit in a
 // packet.
-func (c *catalog) sendAnswer(to *roster.Record, q codec.ServiceQuery, stream bool) bool {
+func (c *catalog) sendAnswer(to *roster.Record, q wirefmt.ServiceQuery, stream bool) bool {
 	n := c.node
 	n.mu.RLock()
 	own := n.publisher.furtherServicesLocked()
@@ -160,7 +160,7 @@ func (c *catalog) sendAnswer(to *roster.Record, q codec.ServiceQuery, stream boo
 		// Allow half of the peer's timeout for connecting. The other half is for sending, and is scaled by the
 		// answer's size.
 		half := 2 * c.answerTime(to)
-		ctx, cancel := context.WithTimeout(n.ctx, half+half*time.Duration(len(msg))/codec.MaxServiceSet)
+		ctx, cancel := context.WithTimeout(n.ctx, half+half*time.Duration(len(msg))/wirefmt.MaxServiceSet)
 		defer cancel()
 		err = n.sendStream(ctx, to, msg)
 	case len(msg) > n.maxPacket():
@@ -184,7 +184,7 @@ func (c *catalog) handleAnswer(payload []byte) {
 	if n.identity != nil {
 		seal, payload = wire.CutSized(payload)
 	}
-	if token, ok := codec.ServiceAnswerToken(payload); !ok {
+	if token, ok := wirefmt.ServiceAnswerToken(payload); !ok {
 		n.count(&n.stats.Malformed)
 	} else if !c.fetcher.Deliver(token, seal, payload) {
 		n.count(&n.stats.Services.Unasked)

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cluster/internal/roster"
-	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol"
 )
 
 // This file decides when a read depends on services that have not been fetched. Such a read starts the fetch and reports
@@ -47,7 +47,7 @@ func isPast(due time.Time) bool { return !due.IsZero() && !time.Now().Before(due
 // deadline, and an ErrNotFetched for the node with that deadline.
 func (c *catalog) demandAll(target, service string) (last time.Time, missing error) {
 	n := c.node
-	if codec.IsGroup(target) {
+	if protocol.IsGroup(target) {
 		if !n.listGroup(target).needsFetch {
 			return last, nil
 		}

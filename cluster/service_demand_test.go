@@ -11,8 +11,9 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cluster/internal/roster"
-	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/friend"
+	"github.com/parley-mesh/parley/internal/protocol/valid"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 )
 
 func onDemand(c *Config) { c.wired().NoPrefetch = true }
@@ -94,7 +95,7 @@ func TestOnDemandNodeFetchesOnlyWatchedServices(t *testing.T) {
 				follow(t, n, "unicast-rep").expect(t, 0, "owner:4000")
 				follow(t, n, "other/pub").expect(t, 0, "")
 				watch(t, n)
-				_, _, _ = n.Groups(), n.Recipients(""), n.Stats()
+				_, _, _ = n.Groups(), friend.Of(n).Recipients(""), n.Stats()
 				if _, err := n.GroupMembers("@role=web"); !errors.Is(err, ErrEmptyGroup) {
 					t.Errorf("GroupMembers by tag: got %v, want ErrEmptyGroup", err)
 				}
@@ -138,7 +139,7 @@ func TestWithdrawalFromMetadataNeedsNoFetch(t *testing.T) {
 		join(t, n, owner)
 		f := follow(t, n, "first")
 		f.expect(t, 5*time.Second, "owner:4000")
-		n.catalog.fetcher.Send = func(context.Context, *roster.Record, codec.ServiceQuery) {} // queries are lost
+		n.catalog.fetcher.Send = func(context.Context, *roster.Record, wirefmt.ServiceQuery) {} // queries are lost
 		must(t, owner.Withdraw("first"))
 		f.expect(t, 5*time.Second, "")
 	})
@@ -194,7 +195,7 @@ func TestUnresponsiveOwnerKeepsItsKnownServices(t *testing.T) {
 		advertise(t, owner, "another-name/pub", ":2")
 		time.Sleep(n.settings.profile.queryTimeout)
 
-		if !n.Recipients("another-name/pub")["owner"] {
+		if !friend.Of(n).Recipients("another-name/pub")["owner"] {
 			t.Error("the owner is not among the recipients")
 		}
 		if _, err := n.Lookup("owner", "name-0018/pub"); err != nil {
@@ -267,7 +268,7 @@ func TestTagsDisplaceServiceFilter(t *testing.T) {
 		n := w.start(t, "node1")
 		advertiseMany(t, n, 30)
 		var sizes []int
-		for size := range 2 * codec.MaxTagValue {
+		for size := range 2 * valid.MaxTagValue {
 			tags := map[string]string{"a": strings.Repeat("x", size/2), "b": strings.Repeat("x", size-size/2)}
 			if err := n.SetTags(tags); err != nil {
 				break

@@ -12,6 +12,7 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/protocol/valid"
 	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 	"github.com/parley-mesh/parley/internal/text/suggest"
 	"github.com/parley-mesh/parley/internal/wiring"
@@ -37,7 +38,7 @@ const GroupService = "group/"
 // Errors: [*codec.NameError], [ErrMayNotEnter], and those of [Node.Advertise].
 func (n *Node) Enter(group string) error {
 	name, invalid := groupName(group)
-	allowed := n.MayEnter(n.name, name)
+	allowed := nodeAPI{n}.MayEnter(n.name, name)
 	return n.publisher.update(fmt.Sprintf("enter %q", group), func() error {
 		switch {
 		case invalid != nil:
@@ -70,7 +71,7 @@ func groupName(group string) (string, error) {
 	if strings.Contains(name, "=") {
 		return "", errors.New("a tag group consists of the nodes with that tag; change the node's tags instead")
 	}
-	return name, codec.ValidGroup("@" + name)
+	return name, valid.Group("@" + name)
 }
 
 // InGroup reports whether this node has entered the group or, for a tag group, has the tag.
@@ -159,7 +160,7 @@ func (n *Node) listGroup(group string) *groupList {
 //   - [*codec.NameError], [ErrClosed].
 func (n *Node) GroupMembers(group string) ([]string, error) {
 	group = "@" + strings.TrimPrefix(group, "@")
-	if err := codec.ValidGroup(group); err != nil {
+	if err := valid.Group(group); err != nil {
 		return nil, err
 	}
 	gap := n.demand.gap(group, "")
@@ -225,7 +226,7 @@ func (n *Node) Groups() map[string][]string {
 	return groups
 }
 
-func (a nodeAPI) OwnGroups() []string { return a.n.enteredGroups(a.n.record(a.n.key)) }
+func (a nodeAPI) OwnGroups() []string { return a.enteredGroups(a.record(a.key)) }
 
 // enteredGroups returns the groups, as "@NAME", that r has entered and that the policy allows. A node that is not
 // alive is in no group.
@@ -240,22 +241,16 @@ func (n *Node) enteredGroups(r *roster.Record) (groups []string) {
 }
 
 // MayEnter reports whether this node's policy allows node to be a member of group.
-//
-// Deprecated:
-// Internal to Parley. Use [Node.GroupMembers], which applies the policy.
-func (n *Node) MayEnter(node, group string) bool {
-	n.mu.RLock()
-	r := n.findLocked(node)
-	n.mu.RUnlock()
-	return r != nil && n.mayEnter(r, group)
+func (a nodeAPI) MayEnter(node, group string) bool {
+	a.mu.RLock()
+	r := a.findLocked(node)
+	a.mu.RUnlock()
+	return r != nil && a.mayEnter(r, group)
 }
 
 // GroupsChanged returns a channel that is closed the next time a member or the policy changes, or when the
 // node stops. To avoid missing a change, call it before [Node.GroupMembers].
-//
-// Deprecated:
-// Internal to Parley. Use parley.Node.Watch or [Node.Events].
-func (n *Node) GroupsChanged() <-chan struct{} { return n.view.nextChange() }
+func (a nodeAPI) GroupsChanged() <-chan struct{} { return a.view.nextChange() }
 
 // Expected returns the members, other than this node, that a message to group should reach. An empty group
 // means the whole cluster. The result includes live members, failed members, and members that left within
@@ -265,7 +260,7 @@ func (n *Node) GroupsChanged() <-chan struct{} { return n.view.nextChange() }
 // services have not been fetched yet and that might be in the group. For a live node of that kind, the value matches
 // [ErrNotFetched].
 func (a nodeAPI) Expected(group string, leftWithin time.Duration) map[string]error {
-	n := a.n
+	n := a.Node
 	expected := make(map[string]error)
 	var records []*roster.Record
 	if group == "" {

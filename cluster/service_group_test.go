@@ -9,9 +9,10 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cluster/internal/roster"
-	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/auth/pki"
 	"github.com/parley-mesh/parley/internal/friend"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 )
 
 // listing returns a node that lists the records and runs no goroutines, so nothing but a call can notice a change.
@@ -20,7 +21,7 @@ func listing(id *identity.Identity, records ...*roster.Record) *Node {
 	n := &Node{settings: &settings{}, key: self.Key, identity: id, table: roster.NewTable(self.Key, DefaultMaxMembers)}
 	n.demand, n.homes, n.view, n.joiner, n.verifier = newDemand(n), newHomes(n), newView(n), newJoiner(n), newVerifier(n)
 	n.catalog = &catalog{node: n}
-	friend.Own(&n.nodeFriend).n = n
+	friend.Own(&n.nodeFriend).Node = n
 	n.view.metPeer.Store(true)
 	for _, r := range append(records, self) {
 		n.table.Put(r)
@@ -31,7 +32,7 @@ func listing(id *identity.Identity, records ...*roster.Record) *Node {
 // offering returns the records of count members that have two tags and two services.
 func offering(count int) (records []*roster.Record) {
 	for i := range count {
-		md := codec.Metadata{
+		md := wirefmt.Metadata{
 			Name: fmt.Sprint("node", i), Instance: 1,
 			Tags:     map[string]string{"role": "web", "zone": "a"},
 			Services: map[string]string{"unicast-rep": ":7947", fmt.Sprint(GroupService, "pair", i/2): ":7946"},
@@ -60,10 +61,10 @@ func TestGroupCallsDoNotVisitOtherMembers(t *testing.T) {
 func TestGroupMembersReflectsChangesImmediately(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newPKI(t)
-		id := w.security(t, "self", identity.Leaf{}).Identity
-		n := listing(id, w.record(t, "brief", identity.Leaf{Lifetime: time.Minute}))
+		id := w.security(t, "self", pki.Leaf{}).Identity
+		n := listing(id, w.record(t, "brief", pki.Leaf{Lifetime: time.Minute}))
 		for _, name := range []string{"failed", "guest", "stolen", "web"} {
-			n.table.Put(w.record(t, name, identity.Leaf{}))
+			n.table.Put(w.record(t, name, pki.Leaf{}))
 		}
 		check := func(when string, want ...string) {
 			t.Helper()
@@ -79,13 +80,13 @@ func TestGroupMembersReflectsChangesImmediately(t *testing.T) {
 		n.table.Put(n.table.Current("failed").With(roster.Failed))
 		n.view.advance()
 		check("after a failure", "brief", "guest", "stolen", "web")
-		changeIdentity(t, id, identity.FileRevoked, "node:stolen\n")
+		changeIdentity(t, id, pki.FileRevoked, "node:stolen\n")
 		check("after a revocation", "brief", "guest", "web")
-		changeIdentity(t, id, identity.FilePolicy, "node:brief enter @role=web\nnode:web enter @role=web\n")
+		changeIdentity(t, id, pki.FilePolicy, "node:brief enter @role=web\nnode:web enter @role=web\n")
 		check("after a policy change", "brief", "web")
 		time.Sleep(time.Minute + time.Nanosecond)
 		check("after an expiry", "web")
-		changeIdentity(t, id, identity.FilePolicy, "node:other enter @role=web\n")
+		changeIdentity(t, id, pki.FilePolicy, "node:other enter @role=web\n")
 		check("after the last member was excluded")
 	})
 }

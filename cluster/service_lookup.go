@@ -13,9 +13,8 @@ import (
 
 	"github.com/parley-mesh/parley/cluster/internal/pace"
 	"github.com/parley-mesh/parley/cluster/internal/roster"
-	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/internal/auth/access"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/internal/text/suggest"
 	"github.com/parley-mesh/parley/internal/wiring"
 )
@@ -29,9 +28,6 @@ import (
 //
 // Errors: [*LookupError], [ErrClosed]. If this node does not know the answer yet, the error matches [ErrNotFetched].
 func (n *Node) Lookup(node, service string) (Endpoint, error) {
-	if node == access.ProbeName {
-		return access.AnswerLookup(service, n.identity)
-	}
 	r, err := n.liveMember(node, service)
 	if err != nil {
 		return Endpoint{}, err
@@ -160,14 +156,11 @@ func noServiceError(r *roster.Record, service string) *LookupError {
 // If ctx is done first, the error wraps its cause and a [*LookupError] that describes what was missing. If the
 // node stops, the error is [ErrClosed].
 func (n *Node) WaitForNode(ctx context.Context, node string, services ...string) error {
-	if access.Answer(ctx, n.identity) {
-		return ctx.Err()
-	}
 	for {
 		changed := n.view.nextChange()
 		names := []string{node}
 		var err error
-		if codec.IsGroup(node) {
+		if protocol.IsGroup(node) {
 			names, err = n.GroupMembers(node)
 		}
 		n.mu.RLock()
@@ -214,9 +207,6 @@ const maxProvidersGap = 2 * time.Second
 // "unicast-rep" and "unicast-pull" are exceptions, because nearly every node offers them.
 func (n *Node) Providers(ctx context.Context, service string) iter.Seq[map[string]Endpoint] {
 	return func(yield func(map[string]Endpoint) bool) {
-		if access.Answer(ctx, n.identity) {
-			return
-		}
 		w := &providerWatcher{service: service}
 		defer n.catalog.watch(w)()
 		if s, ok := selectorOf("", service); ok && service != "" {
@@ -229,21 +219,24 @@ func (n *Node) Providers(ctx context.Context, service string) iter.Seq[map[strin
 			changed := w.Next()
 			ended := n.ended.Load()
 			n.mu.RUnlock()
-			// Rate-limit updates of large sets. Otherwise, the set would be copied once per join when many nodes start.
-			gap := n.timing.scaled(time.Duration(len(set)/largeCluster) * 30 * time.Millisecond)
-			gap = min(gap, maxProvidersGap)
 			if ended || !yield(set) {
 				return
 			}
-			if gap > 0 && !await.Sleep(ctx, gap) {
-				return
-			}
-			select {
-			case <-changed:
-			case <-ctx.Done():
-			case <-n.done:
-			}
+			n.awaitUpdate(ctx, changed, len(set))
 		}
+	}
+}
+
+// awaitUpdate waits until a watcher should read its set of the given size again, ctx is done, or the node has stopped. It
+// rate-limits updates of large sets, which would otherwise be copied once per join when many nodes start.
+func (n *Node) awaitUpdate(ctx context.Context, changed <-chan struct{}, size int) {
+	if gap := n.timing.scaled(time.Duration(size/largeCluster) * 30 * time.Millisecond); gap > 0 {
+		await.Sleep(ctx, min(gap, maxProvidersGap))
+	}
+	select {
+	case <-changed:
+	case <-ctx.Done():
+	case <-n.done:
 	}
 }
 
@@ -287,7 +280,7 @@ func (n *Node) FetchServices(ctx context.Context, target, service string) error 
 // these members. Each value is a [*LookupError] with [ErrNotFetched].
 func (n *Node) Overdue(service string) map[string]error {
 	group := ""
-	if codec.IsGroup(service) {
+	if protocol.IsGroup(service) {
 		group, service = service, groupService(service)
 	}
 	if group != "" && !n.listGroup(group).needsFetch {
@@ -313,11 +306,4 @@ func (n *Node) Overdue(service string) map[string]error {
 
 // Generation returns a counter that increases whenever a result of [Node.Lookup] may have changed, so that
 // callers can cache those results. The caller must not modify the counter.
-//
-// It returns nil unless directory is the Node itself, because a type that embeds a Node may override Lookup.
-func (a nodeAPI) Generation(directory any) *atomic.Uint64 {
-	if directory != any(a.n) {
-		return nil
-	}
-	return a.n.view.counter()
-}
+func (a nodeAPI) Generation() *atomic.Uint64 { return a.view.counter() }

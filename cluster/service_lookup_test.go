@@ -11,9 +11,10 @@ import (
 	"time"
 
 	"github.com/hashicorp/memberlist"
-
 	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/friend"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
@@ -59,10 +60,10 @@ func TestLookup(t *testing.T) {
 				t.Errorf("%s/%s: got %v, want %s", c.node, c.service, err, c.text)
 				continue
 			}
-			if m, known := a.Member(c.node); lookup.NodeInstance() != m.Instance {
-				t.Errorf("%s/%s: got NodeInstance %x, want %x", c.node, c.service, lookup.NodeInstance(), m.Instance)
-			} else if since, gone := lookup.GoneSince(); gone || !since.IsZero() {
-				t.Errorf("%s/%s: got GoneSince %v (node known: %v), want not gone", c.node, c.service, since, known)
+			if m, known := a.Member(c.node); lookup.Instance != m.Instance {
+				t.Errorf("%s/%s: got Instance %x, want %x", c.node, c.service, lookup.Instance, m.Instance)
+			} else if since := lookup.Since; !since.IsZero() {
+				t.Errorf("%s/%s: got Since %v (node known: %v), want not gone", c.node, c.service, since, known)
 			}
 		}
 		_ = a.Close()
@@ -204,7 +205,7 @@ func TestMetadataLimit(t *testing.T) {
 			tags[fmt.Sprint("more", i)] = strings.Repeat("x", 20)
 			if err := n.SetTags(tags); err == nil {
 				continue
-			} else if !errors.As(err, &limit) || limit.Limit != codec.MaxMetadata || limit.Size <= limit.Limit {
+			} else if !errors.As(err, &limit) || limit.Limit != wirefmt.MaxMetadata || limit.Size <= limit.Limit {
 				t.Fatalf("got %v, want a LimitError for MaxMetadata", err)
 			}
 			delete(tags, fmt.Sprint("more", i))
@@ -219,8 +220,8 @@ func TestMetadataLimit(t *testing.T) {
 		if m, _ := n.Member("node1"); len(m.Services) != 0 {
 			t.Errorf("got services %v, want none", m.Services)
 		}
-		if s := n.Stats(); s.MetadataBytes > codec.MaxMetadata || s.MetadataBytes < 400 {
-			t.Errorf("got %d bytes of metadata, want 400 to %d", s.MetadataBytes, codec.MaxMetadata)
+		if s := n.Stats(); s.MetadataBytes > wirefmt.MaxMetadata || s.MetadataBytes < 400 {
+			t.Errorf("got %d bytes of metadata, want 400 to %d", s.MetadataBytes, wirefmt.MaxMetadata)
 		}
 		// The goodbye must still fit.
 		b := start(t, "node2")
@@ -282,7 +283,7 @@ func TestEndpointsAtOtherAddressesAreFiltered(t *testing.T) {
 				return errors.As(err, &lookup) && errors.Is(err, ErrNoService) && lookup.Elsewhere == services["far"]
 			})
 			m, _ := a.Member("node2")
-			if _, listed := m.Services["far"]; listed || m.Services["any"].URL != "tcp://127.0.0.1:2" || a.Recipients("far")["node2"] {
+			if _, listed := m.Services["far"]; listed || m.Services["any"].URL != "tcp://127.0.0.1:2" || friend.Of(a).Recipients("far")["node2"] {
 				t.Errorf("got services %v for node2, want any at its own address and no far", m.Services)
 			}
 			if e, err := b.Lookup("node2", "far"); err != nil || e.URL != services["far"] {

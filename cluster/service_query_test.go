@@ -16,12 +16,13 @@ import (
 	"time"
 
 	"github.com/hashicorp/memberlist"
-
 	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/cluster/internal/seeds"
 	"github.com/parley-mesh/parley/cluster/internal/servicesync"
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/friend"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
@@ -97,7 +98,7 @@ func TestManyServices(t *testing.T) {
 				if m, _ := b.Member("node1"); len(m.Tags) != 0 {
 					t.Errorf("got tags %v, want none", m.Tags)
 				}
-				if !b.Recipients("name-0999/pub")["node1"] || b.Recipients("other/pub")["node1"] {
+				if !friend.Of(b).Recipients("name-0999/pub")["node1"] || friend.Of(b).Recipients("other/pub")["node1"] {
 					t.Error("node1 must be a recipient of name-0999/pub and not of other/pub")
 				}
 				testwait.For(t, "the event", func() bool { return strings.HasPrefix(events.of("node1"), "joined updated") })
@@ -341,7 +342,7 @@ func TestQueriesStopWhenSilentOwnerFails(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		md := codec.Metadata{Name: "mute", Instance: 7, Epoch: 1, Services: map[string]string{"inline": ":1"}, Revision: 3}
+		md := wirefmt.Metadata{Name: "mute", Instance: 7, Epoch: 1, Services: map[string]string{"inline": ":1"}, Revision: 3}
 		peer := aliveOf(t, &md)
 		peer.Port = uint16(h.Port)
 		d := callbacks(n)
@@ -392,11 +393,11 @@ func TestLostQueriesKeepKnownServicesAndAreRetried(t *testing.T) {
 }
 
 // tapQueries makes n send its service queries to a channel.
-func tapQueries(n *Node) <-chan codec.ServiceQuery {
-	queries := make(chan codec.ServiceQuery)
+func tapQueries(n *Node) <-chan wirefmt.ServiceQuery {
+	queries := make(chan wirefmt.ServiceQuery)
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.catalog.fetcher.Send = func(ctx context.Context, _ *roster.Record, q codec.ServiceQuery) {
+	n.catalog.fetcher.Send = func(ctx context.Context, _ *roster.Record, q wirefmt.ServiceQuery) {
 		select {
 		case queries <- q:
 		case <-ctx.Done():
@@ -407,13 +408,13 @@ func tapQueries(n *Node) <-chan codec.ServiceQuery {
 
 // peerOf adds a member with the given metadata to n. The returned function waits for a service query, replies with a
 // valid answer modified by change, and returns the query.
-func peerOf(t testing.TB, n *Node, md *codec.Metadata) (answer func(change func(*codec.ServiceAnswer)) codec.ServiceQuery) {
+func peerOf(t testing.TB, n *Node, md *wirefmt.Metadata) (answer func(change func(*wirefmt.ServiceAnswer)) wirefmt.ServiceQuery) {
 	queries := tapQueries(n)
 	must(t, deliverAlive(n, aliveOf(t, md)))
-	return func(change func(*codec.ServiceAnswer)) codec.ServiceQuery {
+	return func(change func(*wirefmt.ServiceAnswer)) wirefmt.ServiceQuery {
 		t.Helper()
 		q := testwait.Receive(t, "a query", queries)
-		a := codec.ServiceAnswer{Token: q.Token, Owner: md.Instance, Revision: md.Revision, Total: 1, Services: []codec.Service{{Name: "a", Endpoint: ":1"}}}
+		a := wirefmt.ServiceAnswer{Token: q.Token, Owner: md.Instance, Revision: md.Revision, Total: 1, Services: []wirefmt.Service{{Name: "a", Endpoint: ":1"}}}
 		change(&a)
 		msg, err := a.Append(wire.UserMsg(wire.MsgAnswer))
 		must(t, err)
@@ -426,12 +427,12 @@ func peerOf(t testing.TB, n *Node, md *codec.Metadata) (answer func(change func(
 func TestInvalidServiceAnswersAreRejected(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		n := start(t, "node1")
-		md := &codec.Metadata{Name: "node2", Instance: 7, Epoch: 1, Revision: 5}
+		md := &wirefmt.Metadata{Name: "node2", Instance: 7, Epoch: 1, Revision: 5}
 		answer := peerOf(t, n, md)
-		for what, change := range map[string]func(*codec.ServiceAnswer){
-			"another instance": func(a *codec.ServiceAnswer) { a.Owner = 8 },
-			"an old revision":  func(a *codec.ServiceAnswer) { a.Revision = 4 },
-			"another base":     func(a *codec.ServiceAnswer) { a.Base, a.Revision = 3, 6 },
+		for what, change := range map[string]func(*wirefmt.ServiceAnswer){
+			"another instance": func(a *wirefmt.ServiceAnswer) { a.Owner = 8 },
+			"an old revision":  func(a *wirefmt.ServiceAnswer) { a.Revision = 4 },
+			"another base":     func(a *wirefmt.ServiceAnswer) { a.Base, a.Revision = 3, 6 },
 		} {
 			rejected := n.Stats().Services.Rejected
 			answer(change)
@@ -440,22 +441,22 @@ func TestInvalidServiceAnswersAreRejected(t *testing.T) {
 			}
 		}
 		unasked := n.Stats().Services.Unasked
-		answer(func(a *codec.ServiceAnswer) { a.Token++ })
+		answer(func(a *wirefmt.ServiceAnswer) { a.Token++ })
 		if n.Stats().Services.Unasked != unasked+1 {
 			t.Error("an answer that nobody requested was not counted")
 		}
-		answer(func(*codec.ServiceAnswer) {})
+		answer(func(*wirefmt.ServiceAnswer) {})
 		if got := offers(n, "node2"); len(got) != 1 || got["a"] != "tcp://127.0.0.1:1" {
 			t.Errorf("after a valid answer: got services %v, want only a", got)
 		}
 		// If the changes do not add up to Total, the node keeps the known services and requests the whole set.
 		md.Revision = 6
 		must(t, deliverAlive(n, aliveOf(t, md)))
-		answer(func(a *codec.ServiceAnswer) { a.Base, a.Total, a.Services[0].Name = 5, 3, "b" })
+		answer(func(a *wirefmt.ServiceAnswer) { a.Base, a.Total, a.Services[0].Name = 5, 3, "b" })
 		if got := offers(n, "node2"); len(got) != 1 {
 			t.Errorf("after a wrong total: got services %v, want the previous one", got)
 		}
-		if q := answer(func(a *codec.ServiceAnswer) { a.Services[0].Name = "c" }); q.Since != 0 {
+		if q := answer(func(a *wirefmt.ServiceAnswer) { a.Services[0].Name = "c" }); q.Since != 0 {
 			t.Error("the query is not for the whole set")
 		}
 		if got := offers(n, "node2"); len(got) != 1 || got["c"] == "" {
@@ -465,7 +466,7 @@ func TestInvalidServiceAnswersAreRejected(t *testing.T) {
 		md.Revision = 7
 		must(t, deliverAlive(n, aliveOf(t, md)))
 		rejected := n.Stats().Services.Rejected
-		answer(func(a *codec.ServiceAnswer) {
+		answer(func(a *wirefmt.ServiceAnswer) {
 			b, err := a.Append([]byte{wire.MsgVersion, wire.MsgAnswer})
 			if err != nil {
 				t.Fatal(err)
@@ -506,8 +507,8 @@ func TestFetchedServicesAreBounded(t *testing.T) {
 		n.table.Put(gone)
 		n.mu.Unlock()
 		services := manyNames(100)
-		fill := func(a *codec.ServiceAnswer) { a.Services, a.Total = services, len(services) }
-		answer := peerOf(t, n, &codec.Metadata{Name: "node2", Instance: 7, Epoch: 1, Revision: 5})
+		fill := func(a *wirefmt.ServiceAnswer) { a.Services, a.Total = services, len(services) }
+		answer := peerOf(t, n, &wirefmt.Metadata{Name: "node2", Instance: 7, Epoch: 1, Revision: 5})
 		answer(fill)
 		if len(offers(n, "node2")) != 100 || n.instance == 0 || n.table.Get(gone.Key).Fetched.Bytes != 0 {
 			t.Errorf("got %d services, want 100 and the departed member's services evicted", len(offers(n, "node2")))
@@ -515,7 +516,7 @@ func TestFetchedServicesAreBounded(t *testing.T) {
 		n.mu.Lock()
 		n.table.Put(heavy("second", 102, Alive))
 		n.mu.Unlock()
-		answer = peerOf(t, n, &codec.Metadata{Name: "node3", Instance: 8, Epoch: 1, Revision: 5})
+		answer = peerOf(t, n, &wirefmt.Metadata{Name: "node3", Instance: 8, Epoch: 1, Revision: 5})
 		answer(fill)
 		if len(offers(n, "node3")) != 0 || n.Stats().Services.Rejected != 1 {
 			t.Errorf("got stats %+v, want the answer over the limit rejected", n.Stats().Services)
@@ -534,12 +535,12 @@ func TestAdvertiseAtLimitFailsAndKeepsServices(t *testing.T) {
 				count++
 				continue
 			}
-			if !errors.As(err, &limit) || limit.Limit != codec.MaxServices || !strings.HasSuffix(err.Error(), "set of services is 4097 services, the limit is 4096 services") {
+			if !errors.As(err, &limit) || limit.Limit != wirefmt.MaxServices || !strings.HasSuffix(err.Error(), "set of services is 4097 services, the limit is 4096 services") {
 				t.Fatalf("got %v, want a LimitError for MaxServices", err)
 			}
 			break
 		}
-		if s := n.Stats().Services; s.Own != count || count < codec.MaxServices {
+		if s := n.Stats().Services; s.Own != count || count < wirefmt.MaxServices {
 			t.Errorf("got %d services, want %d and at least MaxServices", s.Own, count)
 		}
 		revision := n.publisher.own.Revision
@@ -549,7 +550,7 @@ func TestAdvertiseAtLimitFailsAndKeepsServices(t *testing.T) {
 			if err == nil {
 				continue
 			}
-			if !errors.As(err, &limit) || limit.Limit != codec.MaxServiceSet || limit.Size <= limit.Limit {
+			if !errors.As(err, &limit) || limit.Limit != wirefmt.MaxServiceSet || limit.Size <= limit.Limit {
 				t.Fatalf("got %v, want a LimitError for MaxServiceSet", err)
 			}
 			if e, _ := n.Lookup("node1", fmt.Sprintf("name-%04d/pub", 3999-i)); e.URL != "tcp://127.0.0.1:1" || i < 1000 || n.publisher.own.Revision != revision+uint64(i)+1 {
@@ -576,7 +577,7 @@ func TestInstancesShareLimits(t *testing.T) {
 		queries := tapQueries(n)
 		d, peers := callbacks(n), make([]*memberlist.Node, instances)
 		for i := range peers {
-			peers[i] = aliveOf(t, &codec.Metadata{Name: "node2", Instance: uint64(i + 1), Epoch: uint64(i + 1), Revision: 1})
+			peers[i] = aliveOf(t, &wirefmt.Metadata{Name: "node2", Instance: uint64(i + 1), Epoch: uint64(i + 1), Revision: 1})
 			must(t, deliverAlive(n, peers[i]))
 		}
 		began, answers := time.Now(), 0
@@ -628,9 +629,9 @@ func TestOnlyMembersGetAnswersAtLimitedRate(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		n := start(t, "node1")
 		advertiseMany(t, n, 1000)
-		peer := aliveOf(t, &codec.Metadata{Name: "node2", Instance: 7, Epoch: 1})
+		peer := aliveOf(t, &wirefmt.Metadata{Name: "node2", Instance: 7, Epoch: 1})
 		must(t, deliverAlive(n, peer))
-		query := func(q codec.ServiceQuery) {
+		query := func(q wirefmt.ServiceQuery) {
 			t.Helper()
 			msg, err := q.Append([]byte{wire.MsgVersion, wire.MsgQuery})
 			if err != nil {
@@ -638,12 +639,12 @@ func TestOnlyMembersGetAnswersAtLimitedRate(t *testing.T) {
 			}
 			n.handleMsg(msg)
 		}
-		good := codec.ServiceQuery{Token: 1, Owner: n.Instance(), From: "node2", FromInstance: 7, Since: n.publisher.own.Revision}
-		for _, change := range []func(*codec.ServiceQuery){
-			func(q *codec.ServiceQuery) { q.Owner++ },
-			func(q *codec.ServiceQuery) { q.From = "node3" },
-			func(q *codec.ServiceQuery) { q.FromInstance++ },
-			func(q *codec.ServiceQuery) { q.From, q.FromInstance = "node1", n.Instance() },
+		good := wirefmt.ServiceQuery{Token: 1, Owner: n.Instance(), From: "node2", FromInstance: 7, Since: n.publisher.own.Revision}
+		for _, change := range []func(*wirefmt.ServiceQuery){
+			func(q *wirefmt.ServiceQuery) { q.Owner++ },
+			func(q *wirefmt.ServiceQuery) { q.From = "node3" },
+			func(q *wirefmt.ServiceQuery) { q.FromInstance++ },
+			func(q *wirefmt.ServiceQuery) { q.From, q.FromInstance = "node1", n.Instance() },
 		} {
 			q := good
 			change(&q)
@@ -673,8 +674,8 @@ func TestUnreachableHostDoesNotDelayAnswers(t *testing.T) {
 		advertiseMany(t, a, 1000)
 		const names = 250
 		for i := range names {
-			q := codec.ServiceQuery{Token: 1, Owner: a.Instance(), From: fmt.Sprint("slow", i), FromInstance: 7, Stream: true}
-			peer := aliveOf(t, &codec.Metadata{Name: q.From, Instance: 7, Epoch: 1})
+			q := wirefmt.ServiceQuery{Token: 1, Owner: a.Instance(), From: fmt.Sprint("slow", i), FromInstance: 7, Stream: true}
+			peer := aliveOf(t, &wirefmt.Metadata{Name: q.From, Instance: 7, Epoch: 1})
 			peer.Addr = slow.AsSlice()
 			must(t, deliverAlive(a, peer))
 			msg, err := q.Append([]byte{wire.MsgVersion, wire.MsgQuery})
@@ -704,8 +705,8 @@ func TestInstancesOfANameShareAnswerRate(t *testing.T) {
 		})
 		advertiseMany(t, a, 1000)
 		for i := range uint64(60) {
-			q := codec.ServiceQuery{Token: 1, Owner: a.Instance(), From: "slow", FromInstance: i + 1, Stream: true}
-			peer := aliveOf(t, &codec.Metadata{Name: q.From, Instance: q.FromInstance, Epoch: 1})
+			q := wirefmt.ServiceQuery{Token: 1, Owner: a.Instance(), From: "slow", FromInstance: i + 1, Stream: true}
+			peer := aliveOf(t, &wirefmt.Metadata{Name: q.From, Instance: q.FromInstance, Epoch: 1})
 			peer.Addr = []byte{127, 0, 1, byte(i + 1)}
 			must(t, deliverAlive(a, peer))
 			msg, err := q.Append([]byte{wire.MsgVersion, wire.MsgQuery})
@@ -724,7 +725,7 @@ func TestServicesNeedNameAndKey(t *testing.T) {
 		key := withKey("0123456789abcdef")
 		owner := start(t, "owner", key)
 		advertiseMany(t, owner, 50)
-		q := codec.ServiceQuery{Token: 1, Owner: owner.Instance(), From: "nobody", FromInstance: 1}
+		q := wirefmt.ServiceQuery{Token: 1, Owner: owner.Instance(), From: "nobody", FromInstance: 1}
 		msg, err := q.Append([]byte{wire.MsgVersion, wire.MsgQuery})
 		if err != nil {
 			t.Fatal(err)
@@ -755,10 +756,10 @@ func TestAnswerHasOnlyChangesSinceRevision(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		n := start(t, "node1")
 		advertiseMany(t, n, 1000)
-		parse := func(since uint64) codec.ServiceAnswer {
+		parse := func(since uint64) wirefmt.ServiceAnswer {
 			t.Helper()
-			b, _ := n.publisher.own.Answer(codec.ServiceQuery{Token: 1, Owner: 1, Since: since})
-			a, err := codec.ParseServiceAnswer(b)
+			b, _ := n.publisher.own.Answer(wirefmt.ServiceQuery{Token: 1, Owner: 1, Since: since})
+			a, err := wirefmt.ParseServiceAnswer(b)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -774,7 +775,7 @@ func TestAnswerHasOnlyChangesSinceRevision(t *testing.T) {
 		if err := n.Withdraw("name-0501/pub"); err != nil {
 			t.Fatal(err)
 		}
-		want := []codec.Service{{Name: "name-0500/pub", Endpoint: ":10"}, {Name: "name-0501/pub"}}
+		want := []wirefmt.Service{{Name: "name-0500/pub", Endpoint: ":10"}, {Name: "name-0501/pub"}}
 		if a := parse(revision); a.Base != revision || !slices.Equal(a.Services, want) || a.Total != n.publisher.own.Len() || a.Revision != revision+11 {
 			t.Errorf("got answer %+v, want the changes %v", a, want)
 		}
@@ -787,10 +788,10 @@ func TestAnswerHasOnlyChangesSinceRevision(t *testing.T) {
 	})
 }
 
-func manyNames(count int) []codec.Service {
-	services := make([]codec.Service, count)
+func manyNames(count int) []wirefmt.Service {
+	services := make([]wirefmt.Service, count)
 	for i := range services {
-		services[i] = codec.Service{Name: fmt.Sprintf("name-%06d", i), Endpoint: fmt.Sprintf(":%d", 1+i)}
+		services[i] = wirefmt.Service{Name: fmt.Sprintf("name-%06d", i), Endpoint: fmt.Sprintf(":%d", 1+i)}
 	}
 	return services
 }

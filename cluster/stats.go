@@ -5,8 +5,8 @@ import (
 
 	"github.com/parley-mesh/parley/cluster/internal/mlnet"
 	"github.com/parley-mesh/parley/cluster/internal/roster"
-	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/monitor/meter"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 )
 
 // Stats holds a node's current gauges, and its counters since Start.
@@ -19,7 +19,7 @@ type Stats struct {
 	DeadSeeds int // seeds that are unusable for joining; see SeedStatus.Dead
 
 	HealthScore   int // memberlist's health score; 0 is healthy, and higher means that this node or its network is slow
-	MetadataBytes int // size of this node's metadata, at most codec.MaxMetadata
+	MetadataBytes int // size of this node's metadata, at most 512
 
 	Rejected  Rejected // rejected alive messages
 	Conflicts uint64   // running nodes found with this node's name
@@ -211,18 +211,15 @@ func (n *Node) Stats() Stats {
 
 // ForeignPackets returns [Strangers.ForeignPackets]. A rising count may mean that this node missed a key
 // rotation.
-//
-// Deprecated:
-// Internal to Parley. Use [Node.Stats].
-func (n *Node) ForeignPackets() uint64 { return n.counts().Strangers.ForeignPackets }
+func (a nodeAPI) ForeignPackets() uint64 { return a.counts().Strangers.ForeignPackets }
 
 // GossipAges returns a histogram of gossip propagation delay: the age of each update to a member's record when
 // it arrived. Only signed records carry a timestamp, which comes from the member's clock.
-func (a nodeAPI) GossipAges() meter.Reading { return a.n.gossipAges.Read() }
+func (a nodeAPI) GossipAges() meter.Reading { return a.gossipAges.Read() }
 
 // Usage returns the limits at which the node rejects or drops work, with their current usage.
 func (a nodeAPI) Usage() []meter.Limit {
-	n := a.n
+	n := a.Node
 	n.mu.RLock()
 	members := n.table.Used()
 	services := n.publisher.furtherServicesLocked().Len()
@@ -236,7 +233,7 @@ func (a nodeAPI) Usage() []meter.Limit {
 		meter.Count("leaves", leaves, max(n.settings.MaxLeaves, 1), "Config.Cluster.MaxLeaves"),
 		meter.Count("cluster_leaves", allLeaves, roster.MaxLeaves, ""),
 		meter.Count("leaf_splices", spliced, maxSpliced, ""),
-		meter.Count("services", services, codec.MaxServices, ""),
+		meter.Count("services", services, wirefmt.MaxServices, ""),
 		meter.Bytes("fetched_service_bytes", fetched, roster.MaxWeight, ""),
 		meter.Bytes("state_bytes", n.sharing.Largest(), MaxState, ""),
 		meter.Count("gossip_inbound_queue", n.port.queued(), inboxMessages, ""),

@@ -6,8 +6,10 @@ import (
 	"net"
 	"net/netip"
 	"net/url"
-	"strconv"
 	"strings"
+
+	"github.com/parley-mesh/parley/internal/protocol/scan"
+	"github.com/parley-mesh/parley/internal/protocol/valid"
 )
 
 // Endpoint is the address at which a node offers a service.
@@ -87,7 +89,7 @@ const (
 //
 // HOST is a DNS name or an IP address. An IP address must identify a single host, so unspecified, broadcast,
 // multicast and link-local addresses are invalid. An endpoint must be printable ASCII without spaces, and at
-// most [MaxURL] bytes long.
+// most 128 bytes long.
 //
 // A URL that contains a user name or password is invalid, because every member can read it. The error does not
 // include the credentials.
@@ -100,18 +102,10 @@ func ValidEndpoint(s string) error {
 	if (Endpoint{URL: s}).IsSP() {
 		err.Allowed = spEndpointAllowed
 	}
-	if len(s) > MaxURL {
-		err.limit = MaxURL
+	if len(s) > valid.MaxURL {
+		return valid.Exceeds(err, valid.MaxURL)
 	}
 	return err
-}
-
-// validSPEndpoint is like ValidEndpoint, but accepts only the SP forms, which are the ones that metadata can hold.
-func validSPEndpoint(s string) error {
-	if err := ValidEndpoint(s); err != nil || (Endpoint{URL: s}).IsSP() {
-		return err
-	}
-	return &NameError{What: "endpoint", Value: s, Reason: "cannot be sent in metadata", Allowed: spEndpointAllowed}
 }
 
 // maskCredentials masks everything between the scheme and the last '@', because a password may contain any delimiter.
@@ -128,11 +122,11 @@ func maskCredentials(s string) string {
 }
 
 func endpointFault(s string) string {
-	if len(s) > MaxURL {
-		return lengthReason(s)
+	if len(s) > valid.MaxURL {
+		return valid.LengthReason(s)
 	}
 	if strings.HasPrefix(s, ":") {
-		if _, ok := ownPort(s); !ok {
+		if _, ok := scan.OwnPort(s); !ok {
 			return "has no valid port"
 		}
 		return ""
@@ -198,7 +192,7 @@ func addressFault(addr netip.Addr) string {
 }
 
 func portFault(parts endpointParts) string {
-	if _, ok := ownPort(":" + parts.port); parts.hasPort && !ok {
+	if _, ok := scan.OwnPort(":" + parts.port); parts.hasPort && !ok {
 		return "has no valid port"
 	}
 	return ""
@@ -234,23 +228,4 @@ func isDNSName(s string) bool {
 		last = label
 	}
 	return consistsOf(last[:1], letters)
-}
-
-// ownPort parses an endpoint of the form ":PORT". It rejects leading zeros, so that each port has only one spelling.
-func ownPort(s string) (uint16, bool) {
-	if len(s) < 2 || s[0] != ':' || s[1] < '1' || s[1] > '9' {
-		return 0, false
-	}
-	port, err := strconv.ParseUint(s[1:], 10, 16)
-	return uint16(port), err == nil
-}
-
-// url reads an endpoint of n bytes and validates it. It rejects the form ":PORT", which must be encoded as a number.
-func (r *reader) url(n uint64, valid func(string) error) string {
-	endpoint := string(r.bytes(n))
-	if _, own := ownPort(endpoint); own {
-		r.check("", fmt.Errorf("%w: a port as a string", ErrType))
-	}
-	r.check("", valid(endpoint))
-	return endpoint
 }

@@ -7,6 +7,7 @@ import (
 	"testing"
 	"unicode"
 
+	"github.com/parley-mesh/parley/internal/protocol/valid"
 	"github.com/parley-mesh/parley/internal/testutil/fuzzing"
 )
 
@@ -49,7 +50,7 @@ var invalidEndpoints = []struct{ url, reason string }{
 	{"http://host/\x1b[2J", "at byte 12"},
 	{"http://host/\u202e", "at byte 12"},
 	{"http://user@host", "contains credentials"},
-	{"http://host/" + strings.Repeat("a", MaxURL), "140 bytes long"},
+	{"http://host/" + strings.Repeat("a", valid.MaxURL), "140 bytes long"},
 }
 
 func TestEndpointHostAndPort(t *testing.T) {
@@ -75,7 +76,7 @@ func TestInvalidEndpoints(t *testing.T) {
 func TestEndpointErrorHidesCredentials(t *testing.T) {
 	for _, endpoint := range []string{
 		"postgres://me:secret@host/db", "tcp://me:secret@10.0.0.5:1", "me:secret@host:1", "http://secret@host",
-		"http://me:secret/+@host", "me:secret://@host", "http://me:secret@host/" + strings.Repeat("a", MaxURL),
+		"http://me:secret/+@host", "me:secret://@host", "http://me:secret@host/" + strings.Repeat("a", valid.MaxURL),
 	} {
 		if err := ValidEndpoint(endpoint); err == nil || strings.Contains(err.Error(), "secret") {
 			t.Errorf("%s: got %v, want an error without the password", endpoint, err)

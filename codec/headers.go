@@ -2,7 +2,6 @@ package codec
 
 import (
 	"context"
-	"encoding/binary"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -11,27 +10,23 @@ import (
 	"slices"
 	"strings"
 	"unicode"
+
+	"github.com/parley-mesh/parley/internal/protocol/scan"
+	"github.com/parley-mesh/parley/internal/protocol/valid"
 )
 
 // Limits of [Headers].
 const (
 	MaxHeaders     = 16      // the maximum number of headers in a message
-	MaxHeaderName  = 63      // the maximum size of a name, in bytes
+	maxHeaderName  = 63      // the maximum size of a name, in bytes
 	MaxHeaderBytes = 8 << 10 // the maximum total size of all names and values, in bytes
-
-	// HeadersOverhead is the maximum number of bytes that headers add to an envelope, in addition to
-	// EnvelopeOverhead.
-	HeadersOverhead = 4 + 3*MaxHeaders + MaxHeaderBytes
 )
-
-const headersVersion = 4
 
 // Headers are name-value pairs that are sent alongside a message body, such as a W3C traceparent. Headers
 // values are comparable, and modifying one never affects its copies. The zero value is empty.
 //
 // *Headers implements OpenTelemetry's TextMapCarrier.
 type Headers struct {
-	entries string // the wire encoding of the entries
 	headersFriend
 }
 
@@ -71,7 +66,9 @@ func NewHeaders(pairs ...string) (Headers, error) {
 		b.WriteString(h.name)
 		b.WriteString(h.value)
 	}
-	return Headers{entries: b.String()}, nil
+	var h Headers
+	h.state().Entries = b.String()
+	return h, nil
 }
 
 type header struct{ name, value string }
@@ -83,7 +80,7 @@ func validHeader(position int, name, value string) error {
 	if !isHeaderName(name) {
 		return invalidHeaderName(fmt.Sprintf("the name of header %d", position))
 	}
-	err := validText("the value of header", value, len(value), func(c rune) bool { return !unicode.IsControl(c) },
+	err := valid.Text("the value of header", value, len(value), func(c rune) bool { return !unicode.IsControl(c) },
 		"UTF-8 without control characters")
 	if invalid, ok := err.(*NameError); ok {
 		invalid.Value = name
@@ -93,7 +90,7 @@ func validHeader(position int, name, value string) error {
 
 // invalidHeaderName omits the name, because it may be a token that was passed in the wrong place.
 func invalidHeaderName(what string) error {
-	return &NameError{What: what, Reason: "is not valid", Allowed: "1 to 63 ASCII letters, digits, '-', '_' and '.'", isOmitted: true}
+	return valid.Secret(what, "1 to 63 ASCII letters, digits, '-', '_' and '.'")
 }
 
 func isHeaderName(name string) bool {
@@ -103,7 +100,7 @@ func isHeaderName(name string) bool {
 			return false
 		}
 	}
-	return name != "" && len(name) <= MaxHeaderName
+	return name != "" && len(name) <= maxHeaderName
 }
 
 func cutEntry(s string) (name, value, rest string, ok bool) {
@@ -121,7 +118,7 @@ func cutEntry(s string) (name, value, rest string, ok bool) {
 // All yields the names and values, sorted by name.
 func (h Headers) All() iter.Seq2[string, string] {
 	return func(yield func(string, string) bool) {
-		for name, value, rest, ok := cutEntry(h.entries); ok && yield(name, value); {
+		for name, value, rest, ok := cutEntry(h.state().Entries); ok && yield(name, value); {
 			name, value, rest, ok = cutEntry(rest)
 		}
 	}
@@ -153,7 +150,7 @@ func (h *Headers) Set(name, value string) {
 		h.state().Rejected = fmt.Errorf("cannot set a header: %w", err)
 		return
 	}
-	h.entries = changed.entries
+	h.state().Entries = changed.state().Entries
 }
 
 // Keys returns the sorted names.
@@ -169,7 +166,7 @@ func (h Headers) Keys() []string {
 func (h Headers) Map() map[string]string { return maps.Collect(h.All()) }
 
 // IsZero reports whether there are no headers, and [Headers.Set] has rejected none.
-func (h Headers) IsZero() bool { return h.entries == "" && h.state().Rejected == nil }
+func (h Headers) IsZero() bool { return h.state().Entries == "" && h.state().Rejected == nil }
 
 // String formats the headers for logging.
 func (h Headers) String() string { return fmt.Sprintf("%q", h.Map()) }
@@ -194,63 +191,25 @@ func (h *Headers) UnmarshalJSON(b []byte) (err error) {
 	return err
 }
 
-// Size returns the encoded size in bytes.
-func (h Headers) Size() int { return 2 + len(h.entries) }
-
-// Append appends the header block, see [Version], to dst.
-func (h Headers) Append(dst []byte) []byte {
-	return append(binary.BigEndian.AppendUint16(dst, uint16(len(h.entries))), h.entries...)
-}
-
 var errHeaders = errors.New("too many, too large, or not sorted by lowercase name")
 
-// CutHeaders decodes the header block at the start of b, and returns the remaining bytes. Errors have the type
-// [*FormatError].
-func CutHeaders(b []byte) (h Headers, rest []byte, err error) {
-	r := reader{b: b, what: "headers"}
-	h = r.headers()
-	return h, r.b, r.err
-}
-
-func (r *reader) headers() Headers {
-	h := Headers{entries: string(r.bytes(r.uint(2)))}
-	for s, last, n, size := h.entries, "", 1, 0; s != ""; n++ {
-		name, value, more, ok := cutEntry(s)
-		if size += len(name) + len(value); !ok {
-			r.check("", ErrTruncated)
-		} else if n > MaxHeaders || size > MaxHeaderBytes || name <= last || name != strings.ToLower(name) {
-			r.check("", errHeaders)
+// checkEntries validates the wire encoding of headers.
+func checkEntries(entries string) error {
+	for last, n, size := "", 1, 0; entries != ""; n++ {
+		name, value, rest, ok := cutEntry(entries)
+		if !ok {
+			return scan.ErrTruncated
 		}
-		if r.check("", validHeader(n, name, value)); r.err != nil {
-			return Headers{}
+		size += len(name) + len(value)
+		if n > MaxHeaders || size > MaxHeaderBytes || name <= last || name != strings.ToLower(name) {
+			return errHeaders
 		}
-		s, last = more, name
+		if err := validHeader(n, name, value); err != nil {
+			return err
+		}
+		entries, last = rest, name
 	}
-	return h
-}
-
-func (h Headers) prefixSize() int {
-	if h.IsZero() {
-		return 0
-	}
-	return 2 + h.Size()
-}
-
-func hasHeaders(b []byte) bool { return len(b) >= 2 && b[0] == envelopeMagic && b[1] == headersVersion }
-
-func parseWithHeaders(b []byte, maxBody int) (Envelope, error) {
-	h, rest, err := CutHeaders(b[2:])
-	if err != nil {
-		return Envelope{}, err
-	}
-	if h.IsZero() || len(rest) < 2 || rest[0] != envelopeMagic || rest[1] >= headersVersion {
-		return Envelope{}, &FormatError{What: "envelope", Field: "headers", Err: errors.New("none, or no envelope follows them")}
-	}
-	e, err := ParseEnvelope(rest, maxBody)
-	if err == nil {
-		e.Headers = h
-	}
-	return e, err
+	return nil
 }
 
 type headersKey struct{}

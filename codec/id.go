@@ -9,14 +9,6 @@ import (
 // An instance never uses a number twice for one receiver.
 type ID [16]byte
 
-// NewID returns the ID of the message with sequence number seq from the given instance.
-func NewID(instance, seq uint64) ID {
-	var id ID
-	binary.BigEndian.PutUint64(id[:8], instance)
-	binary.BigEndian.PutUint64(id[8:], seq)
-	return id
-}
-
 // Instance returns the sender's instance ID.
 func (id ID) Instance() uint64 { return binary.BigEndian.Uint64(id[:8]) }
 

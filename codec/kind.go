@@ -20,48 +20,10 @@ var kindNames = [...]string{
 	KindPing: "ping", KindGossip: "gossip", KindBroadcast: "broadcast",
 }
 
-func (k Kind) known() bool { return k >= KindPush && k <= KindBroadcast }
-
-func (k Kind) isBroadcast() bool { return k == KindGossip || k == KindBroadcast }
-
 // String returns the kind's name in lower case, such as "send".
-func (k Kind) String() string { return nameOf(k, kindNames[:], "kind(%d)") }
-
-// Status is the outcome that a reply reports.
-type Status uint8
-
-// The values are used on the wire.
-const (
-	StatusOK            Status = iota // handled; Body is the reply
-	StatusHandlerError                // the handler returned an error; Text is its text
-	StatusHandlerPanic                // the handler panicked; Text is the panic value
-	StatusNoHandler                   // the topic has no listener; not handled
-	StatusBusy                        // the receiver is at a limit; not handled
-	StatusWrongNode                   // the receiver is not the node (or instance) named in To; not handled
-	StatusClosing                     // the receiver is shutting down; not handled
-	StatusTimeout                     // the deadline passed while the handler ran
-	StatusReplyTooLarge               // handled, but the reply is over the limit
-	StatusMalformed                   // the envelope could not be read; not handled
-	StatusForgotten                   // the outcome is unknown, because the cached reply was evicted or for the reason in Text
-	StatusUnproven                    // the sender failed to authenticate, or is revoked; not handled
-	StatusForbidden                   // the receiver's policy forbids the message; not handled
-)
-
-var statusNames = [...]string{
-	StatusOK: "ok", StatusHandlerError: "handler error", StatusHandlerPanic: "handler panic",
-	StatusNoHandler: "no handler", StatusBusy: "busy", StatusWrongNode: "wrong node",
-	StatusClosing: "closing", StatusTimeout: "timeout", StatusReplyTooLarge: "reply too large",
-	StatusMalformed: "malformed", StatusForgotten: "forgotten", StatusUnproven: "unproven", StatusForbidden: "forbidden",
-}
-
-func (s Status) known() bool { return s <= StatusForbidden }
-
-// String returns the status in words, in lower case, such as "no handler".
-func (s Status) String() string { return nameOf(s, statusNames[:], "status(%d)") }
-
-func nameOf[T ~uint8](n T, names []string, unknown string) string {
-	if int(n) < len(names) && names[n] != "" {
-		return names[n]
+func (k Kind) String() string {
+	if k < KindPush || k > KindBroadcast {
+		return fmt.Sprintf("kind(%d)", uint8(k))
 	}
-	return fmt.Sprintf(unknown, uint8(n))
+	return kindNames[k]
 }

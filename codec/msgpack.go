@@ -15,8 +15,8 @@ import (
 // A value decoded into an empty interface becomes a string, []byte, bool, int64, uint64, float64, time.Time,
 // []any, map[string]any or nil.
 //
-// Unmarshal validates a body before decoding it, and does not trust its length fields. It returns a
-// *FormatError if the body is not exactly one value, contains a length that extends past its end, is nested
+// Unmarshal validates a body before decoding it, and does not trust its length fields. It returns an
+// error if the body is not exactly one value, contains a length that extends past its end, is nested
 // more than 100 levels deep, uses an extension other than the timestamp, or has a string in place of a time.
 //
 // Memory use is proportional to the size of the body, by a factor that depends on the Go type. It is one byte

@@ -3,6 +3,8 @@ package codec
 import (
 	"fmt"
 	"reflect"
+
+	"github.com/parley-mesh/parley/internal/protocol/scan"
 )
 
 // maxValueDepth stops check at a value that contains itself.
@@ -79,9 +81,9 @@ func (s *shape) checkInput(b []byte) error {
 	if s.t == timeType {
 		// go-msgpack accepts the longer output of Time.MarshalBinary, and takes shorter strings for timestamps.
 		const maxTimestamp = 12
-		r := reader{b: b}
-		if kind, n := r.msgpackHead(); (kind == mpString || kind == mpBytes) && n <= maxTimestamp {
-			return &FormatError{What: "msgpack", Err: fmt.Errorf("%w: %s instead of a time", ErrType, kind)}
+		r := scan.Reader{Input: b}
+		if kind, n := r.MsgpackHead(); (kind == scan.MsgpackString || kind == scan.MsgpackBytes) && n <= maxTimestamp {
+			return &scan.FormatError{What: "msgpack", Err: fmt.Errorf("%w: %s instead of a time", scan.ErrType, kind)}
 		}
 	}
 	return nil
@@ -100,17 +102,54 @@ func (s *shape) target() *shape {
 
 // child returns the shape for the i-th value in an array or map, in which keys count as values. key is the previous
 // value, if that was a string.
-func (s *shape) child(container msgpackType, i uint64, key []byte) *shape {
+func (s *shape) child(container scan.MsgpackType, i uint64, key []byte) *shape {
 	switch {
 	case s == nil:
 	case s.t.Kind() == reflect.Map && i%2 == 0:
 		return s.key
 	case s.t.Kind() != reflect.Struct:
 		return s.elem
-	case container == mpMap && i%2 == 1:
+	case container == scan.MsgpackMap && i%2 == 1:
 		return s.byName[string(key)]
-	case container == mpArray && i < uint64(len(s.fields)):
+	case container == scan.MsgpackArray && i < uint64(len(s.fields)):
 		return s.fields[i].shape
+	}
+	return nil
+}
+
+const maxMsgpackDepth = 100
+
+// scanMsgpack checks that b is exactly one well-formed value that suits the given shape, without decoding it. A decoder
+// can then trust the lengths in b.
+func scanMsgpack(b []byte, into *shape) error {
+	r := scan.Reader{Input: b, What: "msgpack"}
+	if r.Has(1, "values", 1) {
+		skipMsgpack(&r, into, 0)
+	}
+	return r.End()
+}
+
+// skipMsgpack skips one value, and returns its content if it is a string. The input must not be empty.
+func skipMsgpack(r *scan.Reader, into *shape, depth int) (text []byte) {
+	if into = into.target(); into != nil {
+		if err := into.checkInput(r.Input); err != nil {
+			r.Input, r.Err = nil, err
+		}
+	}
+	if depth > maxMsgpackDepth {
+		r.Check("", fmt.Errorf("nested more than %d deep", maxMsgpackDepth))
+	}
+	kind, n := r.MsgpackHead()
+	switch kind {
+	case scan.MsgpackString, scan.MsgpackBytes, scan.MsgpackOther:
+		return r.Bytes(n)
+	case scan.MsgpackMap:
+		n *= 2
+		fallthrough
+	case scan.MsgpackArray:
+		for i := uint64(0); r.Has(n-i, "values", 1); i++ {
+			text = skipMsgpack(r, into.child(kind, i, text), depth+1)
+		}
 	}
 	return nil
 }

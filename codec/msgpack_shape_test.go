@@ -10,6 +10,8 @@ import (
 	"sync"
 	"testing"
 	"time"
+
+	"github.com/parley-mesh/parley/internal/protocol/scan"
 )
 
 type cents struct{ n int }
@@ -106,12 +108,12 @@ func TestMsgpackEncodesWhatLosesNothing(t *testing.T) {
 func TestMsgpackRefusesToMisreadAValue(t *testing.T) {
 	type object = map[string]any
 	for name, c := range map[string]struct{ sent, into, want any }{
-		"string as a time":   {"20310301", new(time.Time), ErrType},
-		"bytes as a time":    {[]byte("2031"), new(*time.Time), ErrType},
-		"embedded field":     {object{"at": "2031"}, new(struct{ dated }), ErrType},
-		"struct as an array": {[]string{"2031"}, new(dated), ErrType},
-		"map key":            {object{"2031": 1}, new(map[time.Time]int), ErrType},
-		"recursive":          {object{"Children": []any{object{"At": "2031"}}}, new(tree), ErrType},
+		"string as a time":   {"20310301", new(time.Time), scan.ErrType},
+		"bytes as a time":    {[]byte("2031"), new(*time.Time), scan.ErrType},
+		"embedded field":     {object{"at": "2031"}, new(struct{ dated }), scan.ErrType},
+		"struct as an array": {[]string{"2031"}, new(dated), scan.ErrType},
+		"map key":            {object{"2031": 1}, new(map[time.Time]int), scan.ErrType},
+		"recursive":          {object{"Children": []any{object{"At": "2031"}}}, new(tree), scan.ErrType},
 		"lost by the sender": {object{"Amount": object{}}, new(struct{ Amount *big.Int }), new(*TypeError)},
 		"complex":            {object{"C": 1}, new(struct{ C complex128 }), new(*TypeError)},
 	} {

@@ -4,13 +4,15 @@ import (
 	"errors"
 	"strings"
 	"testing"
+
+	"github.com/parley-mesh/parley/internal/protocol/valid"
 )
 
 func TestValid(t *testing.T) {
 	long := func(n int) string { return strings.Repeat("a", n) }
 	for _, row := range []struct {
 		what  string
-		valid func(string) error
+		check func(string) error
 		yes   []string
 		no    map[string]string // maps an invalid value to a substring of its error
 	}{
@@ -19,14 +21,14 @@ func TestValid(t *testing.T) {
 			map[string]string{"": "is empty", "-a": "begins with '-'", ".a": "begins with '.'", "a/b": "contains '/' at byte 1",
 				"a b": "contains ' ' at byte 1", "a\n": `contains '\n' at byte 1`, "ü": "contains byte 0xc3 at offset 0", "a\xff": "contains byte 0xff at offset 1",
 				long(64): "is 64 bytes long"}},
-		{"service name", ValidService,
+		{"service name", valid.Service,
 			[]string{"a", "unicast-rep", "sp/orders.v1", long(63)},
 			map[string]string{"": "is empty", "/a": "begins with '/'", "a:b": "contains ':' at byte 1", long(64): "is 64 bytes long"}},
 		{"topic", ValidTopic,
 			[]string{"", "orders", "$peers", "Büro 7/€", "\ufffd", long(255)},
 			map[string]string{"a\tb": "contains U+0009 at byte 1", "\x7f": "contains U+007F at byte 0", "\u0085": "contains U+0085 at byte 0",
 				"a\xff": "is not UTF-8 at byte 1", long(256): "is 256 bytes long"}},
-		{"tag key", ValidTagKey,
+		{"tag key", valid.TagKey,
 			[]string{"a", "app/role", long(63)},
 			map[string]string{"": "is empty", "a=b": "contains '=' at byte 1", long(64): "is 64 bytes long"}},
 		{"tag value", func(s string) error { return ValidTag("k", s) },
@@ -47,12 +49,12 @@ func TestValid(t *testing.T) {
 				"tcp://[fe80::1%eth0]:1": "has an IPv6 zone", "tcp://" + strings.Repeat("1", 123): "is 129 bytes long"}},
 	} {
 		for _, s := range row.yes {
-			if err := row.valid(s); err != nil {
+			if err := row.check(s); err != nil {
 				t.Errorf("%s %q: %v", row.what, s, err)
 			}
 		}
 		for s, text := range row.no {
-			err := row.valid(s)
+			err := row.check(s)
 			var name *NameError
 			if !errors.As(err, &name) {
 				t.Errorf("%s %q: got %T %v, want a NameError", row.what, s, err, err)
@@ -70,7 +72,7 @@ func TestValid(t *testing.T) {
 		}
 	}
 	if err := ValidTag("a b", "v"); err == nil {
-		t.Error("ValidTag accepted a key with a space")
+		t.Error("Tag accepted a key with a space")
 	}
 }
 

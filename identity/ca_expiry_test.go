@@ -7,18 +7,19 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/internal/auth/charter"
+	"github.com/parley-mesh/parley/internal/auth/pki"
 	"github.com/parley-mesh/parley/internal/friend"
 )
 
 func TestCertificateThatOutlivesItsCA(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		a, err := NewAuthority("shop", AuthorityConfig{Lifetime: time.Hour})
+		a, err := pki.NewAuthority("shop", pki.AuthorityConfig{Lifetime: time.Hour})
 		if err != nil {
 			t.Fatal(err)
 		}
-		dir, end := t.TempDir(), a.cert.NotAfter
-		a.cert.NotAfter = end.Add(LeafLifetime) // imitates a third-party PKI, which may issue certificates that outlive the CA
-		if _, err := a.Issue(dir, "node1", Leaf{}); err != nil {
+		dir, end := t.TempDir(), a.Certificate().NotAfter
+		a.Certificate().NotAfter = end.Add(pki.LeafLifetime) // imitates a third-party PKI, which may issue certificates that outlive the CA
+		if _, err := a.Issue(dir, "node1", pki.Leaf{}); err != nil {
 			t.Fatal(err)
 		}
 		id, err := Load(dir)

@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/parley-mesh/parley/internal/auth/pki"
 	"github.com/parley-mesh/parley/internal/friend"
 )
 
@@ -39,7 +40,7 @@ func TestReloadOfUnchangedFilesParsesNothing(t *testing.T) {
 	if id.generations.Load() != states {
 		t.Error("the files were parsed again")
 	}
-	if err := os.WriteFile(filepath.Join(dirs["node"], FileRevoked), []byte("node:other\n"), 0o600); err != nil {
+	if err := os.WriteFile(filepath.Join(dirs["node"], pki.FileRevoked), []byte("node:other\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	reload()

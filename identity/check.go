@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/internal/auth/charter"
+	"github.com/parley-mesh/parley/internal/auth/pki"
 )
 
 func (s *state) check(leaf *x509.Certificate, now time.Time) (*Peer, error) {
@@ -47,7 +48,7 @@ func (s *state) verify(leaf *x509.Certificate, now time.Time) (checked, error) {
 // checkIssued verifies a certificate that a CA in ca.crt has signed directly. Intermediate certificates from the peer
 // are not used, because building a chain from such unauthenticated input takes a hundred times as long.
 func (s *state) checkIssued(name string, leaf *x509.Certificate, now time.Time) error {
-	if !isSupportedKey(leaf.PublicKey) {
+	if !pki.IsSupportedKey(leaf.PublicKey) {
 		return fmt.Errorf("%w: its key is neither Ed25519 nor ECDSA P-256", ErrNotANode)
 	}
 	for _, usage := range []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth} {

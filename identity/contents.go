@@ -1,7 +1,6 @@
 package identity
 
 import (
-	"bytes"
 	"crypto/sha256"
 	"crypto/tls"
 	"crypto/x509"
@@ -12,6 +11,8 @@ import (
 
 	"github.com/parley-mesh/parley/internal/auth/charter"
 	"github.com/parley-mesh/parley/internal/auth/fileerr"
+	"github.com/parley-mesh/parley/internal/auth/pki"
+	"github.com/parley-mesh/parley/internal/auth/policy"
 )
 
 type contents struct {
@@ -20,9 +21,9 @@ type contents struct {
 	chain        tls.Certificate
 	leaf         *x509.Certificate
 	authorities  []*x509.Certificate
-	compact      []byte  // the leaf certificate in compact form
-	listed       revoked // revocations from the revoked file
-	policy       *policy
+	compact      []byte      // the leaf certificate in compact form
+	listed       pki.Revoked // revocations from the revoked file
+	policy       *policy.Policy
 	policyDigest charter.Digest
 	warnings     []Warning
 
@@ -40,8 +41,8 @@ type contentsReader struct {
 func (id *Identity) readContents(before *contents) (*contentsReader, error) {
 	r := &contentsReader{id: id, sum: sha256.New()}
 	var err error
-	if r.authorities, err = readAuthorities(id.dir); err != nil {
-		return nil, fileerr.In(FileAuthority, err)
+	if r.authorities, err = pki.ReadAuthorities(id.dir); err != nil {
+		return nil, fileerr.In(pki.FileAuthority, err)
 	}
 	for _, a := range r.authorities {
 		_, _ = r.note(a.Raw, nil)
@@ -49,7 +50,7 @@ func (id *Identity) readContents(before *contents) (*contentsReader, error) {
 	if err := r.readCertificate(); err != nil {
 		return nil, err
 	}
-	if err := r.readRevoked(before.listed.exists()); err != nil {
+	if err := r.readRevoked(before.listed.Exists()); err != nil {
 		return nil, err
 	}
 	return r, r.readPolicy(before.policy != nil)
@@ -67,70 +68,82 @@ func (id *Identity) faultIn(name string, err error) error {
 
 func (r *contentsReader) readCertificate() error {
 	dir := r.id.dir
-	text, err := r.note(read(dir, FileCertificate, false))
+	text, err := r.note(pki.Read(dir, pki.FileCertificate, false))
 	if err != nil {
 		return err
 	}
-	secret, err := r.note(readSecret(dir, FileKey))
+	secret, err := r.note(pki.ReadSecret(dir, pki.FileKey))
 	if err != nil {
 		return err
 	}
-	key, err := parseKey(filepath.Join(dir, FileKey), secret)
+	key, err := pki.ParseKey(filepath.Join(dir, pki.FileKey), secret)
 	if err != nil {
-		return fileerr.In(FileKey, err)
+		return fileerr.In(pki.FileKey, err)
 	}
-	r.chain = tls.Certificate{Certificate: blocks(text, pemCertificate), PrivateKey: key}
+	r.chain = tls.Certificate{Certificate: pki.Blocks(text, pki.PEMCertificate), PrivateKey: key}
 	if len(r.chain.Certificate) == 0 {
-		return r.id.faultIn(FileCertificate, notPEM("certificate", text))
+		return r.id.faultIn(pki.FileCertificate, pki.NotPEM("certificate", text))
 	}
 	if r.leaf, err = x509.ParseCertificate(r.chain.Certificate[0]); err != nil {
-		return r.id.faultIn(FileCertificate, err)
+		return r.id.faultIn(pki.FileCertificate, err)
 	}
 	r.chain.Leaf = r.leaf
-	if !matches(r.leaf, key) {
-		return r.id.faultIn(FileCertificate, fmt.Errorf("the certificate does not match the key in %s; issue a new certificate, which replaces both files", FileKey))
+	if !pki.Matches(r.leaf, key) {
+		return r.id.faultIn(pki.FileCertificate, fmt.Errorf("the certificate does not match the key in %s; issue a new certificate, which replaces both files", pki.FileKey))
 	}
 	if r.cluster, r.self, err = PeerOf(r.leaf); err != nil {
-		return r.id.faultIn(FileCertificate, err)
+		return r.id.faultIn(pki.FileCertificate, err)
 	}
 	return nil
 }
 
 func (r *contentsReader) readRevoked(existed bool) error {
-	text, err := r.note(r.id.readList(FileRevoked, existed))
+	text, err := r.note(r.id.readList(pki.FileRevoked, existed))
 	if err != nil {
-		return fileerr.In(FileRevoked, err)
+		return fileerr.In(pki.FileRevoked, err)
 	}
 	if text == nil {
-		r.warnings = misnamed(r.id.dir, FileRevoked)
-	} else if r.listed, r.warnings, err = parseLines(FileRevoked, text, parseRevoked); err != nil {
-		return r.id.faultIn(FileRevoked, err)
+		r.warnings = misnamed(r.id.dir, pki.FileRevoked)
+		return nil
 	}
+	listed, warnings, err := fileerr.ParseLines(pki.FileRevoked, text, pki.ParseRevoked)
+	if err != nil {
+		return r.id.faultIn(pki.FileRevoked, err)
+	}
+	r.listed, r.warnings = listed, warningsOf(warnings)
 	return nil
 }
 
 func (r *contentsReader) readPolicy(existed bool) error {
-	text, err := r.note(r.id.readList(FilePolicy, existed))
+	text, err := r.note(r.id.readList(pki.FilePolicy, existed))
 	if err != nil {
-		return fileerr.In(FilePolicy, err)
+		return fileerr.In(pki.FilePolicy, err)
 	}
 	if text == nil {
-		r.warnings = append(r.warnings, misnamed(r.id.dir, FilePolicy)...)
+		r.warnings = append(r.warnings, misnamed(r.id.dir, pki.FilePolicy)...)
 		return nil
 	}
-	p, warnings, err := parsePolicyText(text)
+	p, warnings, err := policy.Parse(text)
 	if err != nil {
-		return r.id.faultIn(FilePolicy, err)
+		return r.id.faultIn(pki.FilePolicy, err)
 	}
 	r.policy, r.policyDigest = p, charter.PolicyDigest(text)
-	r.policyWarnings = slices.Concat(warnings, p.excessWarnings("the policy"))
+	r.policyWarnings = warningsOf(slices.Concat(warnings, p.ExcessWarnings("the policy")))
 	return nil
 }
 
-func parsePolicyText(text []byte) (*policy, []Warning, error) {
-	p, warnings, err := parseLines(FilePolicy, text, func(b []byte) (*policy, error) { return parsePolicy(bytes.NewReader(b)) })
-	if err != nil {
-		return nil, nil, err
+// readList reads the revoked or policy file, and returns nil if it does not exist. An empty file or one that has
+// disappeared is an error, because a failed copy or an accidental deletion must not lift any restriction.
+func (id *Identity) readList(name string, existed bool) ([]byte, error) {
+	path := filepath.Join(id.dir, name)
+	b, err := pki.Read(id.dir, name, true)
+	switch {
+	case err != nil:
+		return nil, err
+	case b == nil && existed:
+		return nil, fmt.Errorf("%s was removed, and its last contents still apply; restore it (a file with only a # comment has no entries), or restart the node to run without it", path)
+	case b != nil && len(b) == 0:
+		return nil, fmt.Errorf("%s is empty, possibly after a failed copy; copy it again, or add a # comment if it should have no entries", path)
 	}
-	return p, slices.Concat(warnings, p.warnings), nil
+	return b, nil
 }

@@ -3,9 +3,7 @@
 // authenticate each other with mutual TLS (mTLS).
 //
 // The main names are:
-//   - [NewAuthority] and [OpenAuthority] create or load a CA, represented by [Authority].
-//   - [Authority.Issue] writes a node's certificate and key to an identity directory.
-//   - [Load] reads that directory and returns the node's [Identity].
+//   - [Load] reads the directory that "parley ca issue" or an invitation has filled, and returns the node's [Identity].
 //   - [Identity.TLS] returns an mTLS configuration, and [Identity.Peer] identifies the [Peer] of a connection.
 //   - [Identity.Seal] signs a message, and [Identity.Open] verifies it.
 //   - [Identity.Allows] checks an operation against the policy (ACL).
@@ -13,10 +11,6 @@
 //   - [PeerError] reports why authentication failed.
 //
 // For example:
-//
-//	ca, err := identity.NewAuthority("shop", identity.AuthorityConfig{})
-//	err = ca.Save("ca")                                  // ca.crt, ca.key
-//	_, err = ca.Issue("node1", "node1", identity.Leaf{}) // a directory for node1
 //
 //	id, err := identity.Load("node1")
 //	config := id.TLS()                    // mTLS, for connections
@@ -39,7 +33,7 @@
 //	node.key        the node's private key, unencrypted and inaccessible to other users
 //	gossip.key      optional: the gossip keys; see package cluster
 //	revoked         optional: the nodes and certificates to reject
-//	revoked.signed  optional: further revocations from Authority.SignRevoked; a node stores the
+//	revoked.signed  optional: further revocations from "parley ca revoke"; a node stores the
 //	                cluster's signed lists here
 //	policy          optional: which nodes may send what; without this file, everything is allowed
 //	trust           written by the node in a cluster that uses invitations: the renewed certificate,

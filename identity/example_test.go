@@ -4,37 +4,22 @@ import (
 	"errors"
 	"fmt"
 	"log"
-	"os"
-	"path/filepath"
 
 	"github.com/parley-mesh/parley/identity"
 )
 
-// This example creates a CA and issues certificates to two nodes. One node signs a message, and the other verifies it.
+// One node signs a message, and another verifies it.
 func Example() {
-	root, err := os.MkdirTemp("", "identity")
+	dirs, cleanUp := issue(map[string]map[string]string{"node1": {"role": "web"}, "node2": nil}) // as "parley ca issue" does
+	defer cleanUp()
+	node1, err := identity.Load(dirs["node1"])
 	if err != nil {
 		log.Fatal(err)
 	}
-	defer os.RemoveAll(root)
-
-	ca, err := identity.NewAuthority("shop", identity.AuthorityConfig{})
+	node2, err := identity.Load(dirs["node2"])
 	if err != nil {
 		log.Fatal(err)
 	}
-	enroll := func(name string, tags map[string]string) *identity.Identity {
-		dir := filepath.Join(root, name)
-		if _, err := ca.Issue(dir, name, identity.Leaf{Tags: tags}); err != nil {
-			log.Fatal(err)
-		}
-		id, err := identity.Load(dir)
-		if err != nil {
-			log.Fatal(err)
-		}
-		return id
-	}
-	node1 := enroll("node1", map[string]string{"role": "web"})
-	node2 := enroll("node2", nil)
 
 	seal, err := node1.Seal("order", []byte("three apples"))
 	if err != nil {

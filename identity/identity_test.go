@@ -18,20 +18,21 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/parley-mesh/parley/internal/auth/pki"
 	"github.com/parley-mesh/parley/internal/friend"
 )
 
 // issueNodes creates a CA and an identity directory for each node. It returns the CA and the directories by node name.
-func issueNodes(t *testing.T, cluster string, nodes ...string) (*Authority, map[string]string) {
+func issueNodes(t *testing.T, cluster string, nodes ...string) (*pki.Authority, map[string]string) {
 	t.Helper()
-	a, err := NewAuthority(cluster, AuthorityConfig{})
+	a, err := pki.NewAuthority(cluster, pki.AuthorityConfig{})
 	if err != nil {
 		t.Fatal(err)
 	}
 	dirs := make(map[string]string)
 	for _, node := range nodes {
 		dirs[node] = filepath.Join(t.TempDir(), node)
-		if _, err := a.Issue(dirs[node], node, Leaf{}); err != nil {
+		if _, err := a.Issue(dirs[node], node, pki.Leaf{}); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -132,8 +133,8 @@ func TestExpiredNodeStillLoadsRevocations(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		_, dirs := issueNodes(t, "shop", "node1")
 		id := load(t, dirs["node1"])
-		time.Sleep(LeafLifetime + time.Hour)
-		if err := os.WriteFile(filepath.Join(id.Dir(), FileRevoked), []byte("node:node2\n"), 0o600); err != nil {
+		time.Sleep(pki.LeafLifetime + time.Hour)
+		if err := os.WriteFile(filepath.Join(id.Dir(), pki.FileRevoked), []byte("node:node2\n"), 0o600); err != nil {
 			t.Fatal(err)
 		}
 		if changed, err := id.Reload(); !changed || err != nil {
@@ -152,7 +153,7 @@ func TestExpiredNodeStillLoadsRevocations(t *testing.T) {
 func TestRevokedNodeStillLoadsRevocations(t *testing.T) {
 	_, dirs := issueNodes(t, "shop", "node1", "node2")
 	one, two := load(t, dirs["node1"]), load(t, dirs["node2"])
-	if err := os.WriteFile(filepath.Join(dirs["node1"], FileRevoked), []byte("node:node1\nnode:node2\n"), 0o600); err != nil {
+	if err := os.WriteFile(filepath.Join(dirs["node1"], pki.FileRevoked), []byte("node:node1\nnode:node2\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	if changed, err := one.Reload(); !changed || err != nil {
@@ -169,7 +170,7 @@ func TestRevokedNodeStillLoadsRevocations(t *testing.T) {
 // If the revocation list or the policy is accidentally emptied or deleted, the previous contents must stay in effect.
 func TestEmptyOrDeletedFileKeepsPreviousRules(t *testing.T) {
 	_, dirs := issueNodes(t, "shop", "node1")
-	revoked, policy := filepath.Join(dirs["node1"], FileRevoked), filepath.Join(dirs["node1"], FilePolicy)
+	revoked, policy := filepath.Join(dirs["node1"], pki.FileRevoked), filepath.Join(dirs["node1"], pki.FilePolicy)
 	write := func(path, text string) {
 		t.Helper()
 		if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
@@ -254,19 +255,19 @@ func TestCompactFormVariantsShareOneCacheEntry(t *testing.T) {
 // The node must reject the peer.
 func TestPeerSuppliedCACertificatesAreNotTrusted(t *testing.T) {
 	_, dirs := issueNodes(t, "shop", "node1")
-	own, err := NewAuthority("shop", AuthorityConfig{})
+	own, err := pki.NewAuthority("shop", pki.AuthorityConfig{})
 	if err != nil {
 		t.Fatal(err)
 	}
-	leaf, _, err := own.sign("node1", Leaf{})
+	leaf, err := own.Issue(t.TempDir(), "node1", pki.Leaf{})
 	if err != nil {
 		t.Fatal(err)
 	}
 	shown := []*x509.Certificate{leaf}
 	for i := range 16 {
-		template := *own.cert
+		template := *own.Certificate()
 		template.SerialNumber = big.NewInt(int64(i + 1))
-		der, err := x509.CreateCertificate(rand.Reader, &template, own.cert, own.key.Public(), own.key)
+		der, err := x509.CreateCertificate(rand.Reader, &template, own.Certificate(), own.Key.Public(), own.Key)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -282,9 +283,9 @@ func TestPeerSuppliedCACertificatesAreNotTrusted(t *testing.T) {
 }
 
 func BenchmarkOpen(b *testing.B) {
-	a, _ := NewAuthority("shop", AuthorityConfig{})
+	a, _ := pki.NewAuthority("shop", pki.AuthorityConfig{})
 	dir := b.TempDir()
-	if _, err := a.Issue(dir, "node1", Leaf{}); err != nil {
+	if _, err := a.Issue(dir, "node1", pki.Leaf{}); err != nil {
 		b.Fatal(err)
 	}
 	id, err := Load(dir)
@@ -304,7 +305,7 @@ func TestReloadCompressesAnUnchangedCertificateOnce(t *testing.T) {
 	_, dirs := issueNodes(t, "shop", "node1")
 	id := load(t, dirs["node1"])
 	before := id.current.Load().compact
-	putFile(t, dirs["node1"], FileRevoked, []byte("# nobody yet\n"))
+	putFile(t, dirs["node1"], pki.FileRevoked, []byte("# nobody yet\n"))
 	if !mustReload(t, id) {
 		t.Fatal("Reload reported no change after a revocation list was added")
 	}

@@ -2,18 +2,13 @@ package identity
 
 import (
 	"bytes"
-	"crypto/ecdsa"
-	"crypto/elliptic"
-	"crypto/rand"
-	"crypto/rsa"
-	"crypto/x509"
-	"encoding/pem"
 	"errors"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
 
+	"github.com/parley-mesh/parley/internal/auth/pki"
 	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/storage/fsutil"
 )
@@ -25,35 +20,9 @@ func noError[T any](v T, err error) T {
 	return v
 }
 
-func TestErrorDescribesUnusableKey(t *testing.T) {
-	rsaKey := noError(rsa.GenerateKey(rand.Reader, 1024))
-	p384 := noError(ecdsa.GenerateKey(elliptic.P384(), rand.Reader))
-	for _, c := range []struct {
-		want string
-		file []byte
-	}{
-		{"an RSA key", encodePEM("RSA PRIVATE KEY", x509.MarshalPKCS1PrivateKey(rsaKey))},
-		{"an RSA key", noError(encodeKey(rsaKey))},
-		{"P-384", noError(encodeKey(p384))},
-		{"passphrase", encodePEM("ENCRYPTED PRIVATE KEY", []byte{1})},
-		{"passphrase", pem.EncodeToMemory(&pem.Block{Type: pemECKey, Headers: map[string]string{"Proc-Type": "4,ENCRYPTED"}})},
-		{"OPENSSH PRIVATE KEY", encodePEM("OPENSSH PRIVATE KEY", []byte{1})},
-		{"PUBLIC KEY", encodePEM("PUBLIC KEY", []byte{1})},
-		{"CERTIFICATE", encodePEM(pemCertificate, []byte{1})},
-		{"DER", noError(x509.MarshalPKCS8PrivateKey(p384))},
-		{"truncated", noError(encodeKey(p384))[:100]},
-		{"UTF-16", []byte("\xff\xfe-\x00")},
-		{"empty", nil},
-	} {
-		if _, err := parseKey("node.key", c.file); err == nil || !strings.Contains(err.Error(), c.want) {
-			t.Errorf("got %v, want an error that contains %q", err, c.want)
-		}
-	}
-}
-
 func TestFilesFromWindowsEditors(t *testing.T) {
 	_, dirs := issueNodes(t, "shop", "a")
-	for name, text := range map[string]string{FileAuthority: "", FileCertificate: "", FileKey: "", FileRevoked: "node:b\n", FilePolicy: "node:c * *\n"} {
+	for name, text := range map[string]string{pki.FileAuthority: "", pki.FileCertificate: "", pki.FileKey: "", pki.FileRevoked: "node:b\n", pki.FilePolicy: "node:c * *\n"} {
 		path := filepath.Join(dirs["a"], name)
 		b, _ := os.ReadFile(path)
 		if err := os.WriteFile(path, []byte("\ufeff"+strings.ReplaceAll(string(b)+text, "\n", "\r\n")), 0o600); err != nil {
@@ -71,9 +40,9 @@ func TestFilesFromWindowsEditors(t *testing.T) {
 func TestIssuerInTheWrongFile(t *testing.T) {
 	issuer, dirs := issueNodes(t, "shop", "a")
 	root, _ := issueNodes(t, "root")
-	path := filepath.Join(dirs["a"], FileCertificate)
-	chain := bytes.Join([][]byte{noError(os.ReadFile(path)), encodePEM(pemCertificate, issuer.cert.Raw)}, nil)
-	err := errors.Join(fsutil.WriteFile(path, 0o644, chain), fsutil.WriteFile(filepath.Join(dirs["a"], FileAuthority), 0o644, encodePEM(pemCertificate, root.cert.Raw)))
+	path := filepath.Join(dirs["a"], pki.FileCertificate)
+	chain := bytes.Join([][]byte{noError(os.ReadFile(path)), pki.EncodePEM(pki.PEMCertificate, issuer.Certificate().Raw)}, nil)
+	err := errors.Join(fsutil.WriteFile(path, 0o644, chain), fsutil.WriteFile(filepath.Join(dirs["a"], pki.FileAuthority), 0o644, pki.EncodePEM(pki.PEMCertificate, root.Certificate().Raw)))
 	if err != nil {
 		t.Fatal(err)
 	}

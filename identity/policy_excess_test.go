@@ -4,6 +4,9 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/parley-mesh/parley/internal/auth/pki"
+	"github.com/parley-mesh/parley/internal/auth/policy"
 )
 
 func TestRulesThatAllowTooMuch(t *testing.T) {
@@ -28,15 +31,15 @@ func TestRulesThatAllowTooMuch(t *testing.T) {
 		{"node:* send orders subscribe *", "write it as the only topic", "node:* send orders\nnode:* subscribe *"},
 	} {
 		text := "# ours\n" + c.line + "\n"
-		found := excessOfPolicy([]byte("\ufeff" + text))
+		found := policy.Excess([]byte("\ufeff" + text))
 		if len(found) != 1 || !strings.HasPrefix(found[0], "line 2 of the policy") || !strings.Contains(found[0], c.fix) {
 			t.Errorf("%q: got %q, want one warning about line 2 that contains %q", c.line, found, c.fix)
 			continue
 		}
-		if warnings := linesOf(withFile(t, FilePolicy, text).Warnings()); !slices.Contains(warnings, found[0]) {
-			t.Errorf("%q in a node's policy file: got warnings %q, want the same warning as from excessOfPolicy", c.line, warnings)
+		if warnings := withFile(t, pki.FilePolicy, text).Warnings(); !slices.ContainsFunc(warnings, func(w Warning) bool { return w.String() == found[0] }) {
+			t.Errorf("%q in a node's policy file: got warnings %q, want the same warning as from Excess", c.line, warnings)
 		}
-		if warnings := withFile(t, FilePolicy, c.fixed).Warnings(); len(warnings) > 0 {
+		if warnings := withFile(t, pki.FilePolicy, c.fixed).Warnings(); len(warnings) > 0 {
 			t.Errorf("%q after the fix: got warnings %q, want none", c.line, warnings)
 		}
 	}
@@ -56,29 +59,8 @@ func TestUnusualRulesThatAreCorrect(t *testing.T) {
 		`node:* send x # was "node:db offer postgres"`,
 		"node:* send x #node:db offer postgres",
 	} {
-		if warnings := withFile(t, FilePolicy, line).Warnings(); len(warnings) > 0 {
+		if warnings := withFile(t, pki.FilePolicy, line).Warnings(); len(warnings) > 0 {
 			t.Errorf("%q: got warnings %q, want none", line, warnings)
 		}
-	}
-}
-
-func TestRulesThatAllowTooLittle(t *testing.T) {
-	for text, want := range map[string]string{
-		"node:* write online:owned":  "cannot name a map",
-		"node:* dial ssh:22":         "cannot name a map, port or service",
-		"node:* send request orders": "separate kinds with commas",
-		"# node:* * *\n":             "every node will reject all messages",
-	} {
-		warnings, err := checkPolicy([]byte(text))
-		if err != nil || len(warnings) != 1 || !strings.Contains(warnings[0], want) || excessOfPolicy([]byte(text)) != nil {
-			t.Errorf("%q: got %q, %v; want one warning that contains %q, and no excess", text, warnings, err, want)
-		}
-	}
-}
-
-func TestOtherWarningsDoNotHideAnExcess(t *testing.T) {
-	text := strings.Repeat("node:* send a,b\n", 2*maxWarnings) + "node:* send * !deploy\n"
-	if found := excessOfPolicy([]byte(text)); len(found) != 1 {
-		t.Errorf("got %q, want one warning", found)
 	}
 }

@@ -3,6 +3,8 @@ package identity
 import (
 	"strings"
 	"testing"
+
+	"github.com/parley-mesh/parley/internal/auth/pki"
 )
 
 // A policy allows what any of its rules allows, and denies everything else. Each entry in allowed and denied has the
@@ -106,14 +108,14 @@ func TestPolicyAllowsAndDenies(t *testing.T) {
 		},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			id := withFile(t, FilePolicy, c.policy)
+			id := withFile(t, pki.FilePolicy, c.policy)
 			permits := func(attempt string) bool {
 				words := strings.Split(attempt, " ")
 				peer, kind, topic := peers[words[0]], words[1], words[2]
 				switch kind {
-				case offer:
+				case "offer":
 					return id.MayOffer(peer, topic)
-				case enter:
+				case "enter":
 					return id.MayEnter(peer, topic)
 				}
 				return id.Allows(peer, kind, topic)
@@ -129,28 +131,6 @@ func TestPolicyAllowsAndDenies(t *testing.T) {
 				}
 			}
 		})
-	}
-}
-
-// allowsSome returns true if any rule matches both the node and the kind, regardless of the rule's topics.
-func TestAllowsSome(t *testing.T) {
-	peer := &Peer{Name: "node1", Tags: map[string]string{"role": "shop"}}
-	for text, want := range map[string]bool{
-		"":                                     false,
-		"node:node1 outbox orders.*":           true,
-		"node:node1 send,outbox *.new.* other": true,
-		"tag:role=sh* * invoices":              true,
-		"node:node2 outbox *\nnode:* send *":   false,
-		"tag:role=admin outbox *":              false,
-		"node:node2 offer payments":            true, // a policy with only offer rules allows all messages
-	} {
-		p, err := parsePolicy(strings.NewReader(text))
-		if err != nil {
-			t.Fatal(err)
-		}
-		if got := p.allowsSome(peer, "outbox"); got != want {
-			t.Errorf("%q: got %v, want %v", text, got, want)
-		}
 	}
 }
 
@@ -172,7 +152,7 @@ func TestMayBeHome(t *testing.T) {
 		{policy: "node:* send *node:hub-* home *", hub: true, warned: true},
 		{policy: "node:hub-* home *\nnode:laptop send home *", hub: true, warned: true},
 	} {
-		id := withFile(t, FilePolicy, c.policy)
+		id := withFile(t, pki.FilePolicy, c.policy)
 		if id.MayBeHome(hub) != c.hub || id.MayBeHome(laptop) != c.laptop || len(id.Warnings()) > 0 != c.warned {
 			t.Errorf("%q: hub %v, laptop %v, warnings %q", c.policy, id.MayBeHome(hub), id.MayBeHome(laptop), id.Warnings())
 		}
@@ -184,18 +164,10 @@ func TestMayBeHome(t *testing.T) {
 
 func TestHomeRulesDoNotAffectMessages(t *testing.T) {
 	hub := &Peer{Name: "hub"}
-	if !withFile(t, FilePolicy, "node:other home *").Allows(hub, "send", "orders") {
+	if !withFile(t, pki.FilePolicy, "node:other home *").Allows(hub, "send", "orders") {
 		t.Error("a policy with only a home rule denies messages")
 	}
-	if withFile(t, FilePolicy, "node:hub home *\nnode:other send *").Allows(hub, "send", "orders") {
+	if withFile(t, pki.FilePolicy, "node:hub home *\nnode:other send *").Allows(hub, "send", "orders") {
 		t.Error("a home rule grants permission to send")
-	}
-}
-
-func TestMalformedHomeRuleIsRejected(t *testing.T) {
-	for _, line := range []string{"node:hub home", "node:hub home laptop-*", "node:hub send,home orders", "node:hub home *node:* * *"} {
-		if _, err := parsePolicy(strings.NewReader(line)); err == nil || !strings.Contains(err.Error(), `"node:hub-* home *"`) {
-			t.Errorf("%q: got %v, want an error with an example of a valid home rule", line, err)
-		}
 	}
 }

@@ -3,7 +3,6 @@ package identity
 import (
 	"bytes"
 	"crypto"
-	"crypto/x509"
 	"errors"
 	"os"
 	"path/filepath"
@@ -12,12 +11,12 @@ import (
 	"testing"
 	"testing/synctest"
 
+	"github.com/parley-mesh/parley/internal/auth/pki"
 	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/storage/fsutil"
-	"github.com/parley-mesh/parley/internal/testutil/fuzzing"
 )
 
-func signed(t testing.TB, a *Authority, text string, earlier ...[]byte) []byte {
+func signed(t testing.TB, a *pki.Authority, text string, earlier ...[]byte) []byte {
 	t.Helper()
 	list, err := a.SignRevoked([]byte(text), earlier...)
 	if err != nil {
@@ -74,8 +73,8 @@ func TestPublishedListIsNeverRolledBack(t *testing.T) {
 			wantRejected(t, id, step.want)
 		}
 		<-news
-		putFile(t, dirs["a"], FilePublished, first)
-		if mustReload(t, id) || !new(identityAPI).HasPublished(friend.Of(id).Published(), second) || new(identityAPI).HasPublished(friend.Of(id).Published(), first) {
+		putFile(t, dirs["a"], pki.FilePublished, first)
+		if mustReload(t, id) || !pki.HasPublished(friend.Of(id).Published(), second) || pki.HasPublished(friend.Of(id).Published(), first) {
 			t.Error("a file with an older list replaced the newer list")
 		}
 		if got := a.Revoked(friend.Of(id).Published()); !slices.Equal(got, []string{"node:c"}) {
@@ -85,30 +84,32 @@ func TestPublishedListIsNeverRolledBack(t *testing.T) {
 }
 
 func TestPublishedListCannotBeForged(t *testing.T) {
-	for _, kind := range []KeyType{Ed25519, P256} {
-		a, err := NewAuthority("shop", AuthorityConfig{Key: kind})
+	for _, kind := range []pki.KeyType{pki.Ed25519, pki.P256} {
+		a, err := pki.NewAuthority("shop", pki.AuthorityConfig{Key: kind})
 		if err != nil {
 			t.Fatal(err)
 		}
 		dir := t.TempDir()
-		if _, err := a.Issue(dir, "a", Leaf{}); err != nil {
+		if _, err := a.Issue(dir, "a", pki.Leaf{}); err != nil {
 			t.Fatal(err)
 		}
 		id := load(t, dir)
 		stranger, _ := issueNodes(t, "shop")
-		member := &Authority{cluster: "shop", cert: a.cert, key: id.current.Load().chain.PrivateKey.(crypto.Signer)}
-		ofOtherCluster := &Authority{cluster: "other", cert: a.cert, key: a.key}
-		for _, forger := range []*Authority{stranger, member, ofOtherCluster} {
-			if changed, err := friend.Of(id).AcceptPublished(signed(t, forger, "node:b")); changed || !errors.Is(err, ErrNotSigned) {
+		member := *a
+		member.Key = id.current.Load().chain.PrivateKey.(crypto.Signer)
+		ofOtherCluster, _ := issueNodes(t, "other")
+		*ofOtherCluster.Certificate(), ofOtherCluster.Key = *a.Certificate(), a.Key
+		for _, forger := range []*pki.Authority{stranger, &member, ofOtherCluster} {
+			if changed, err := friend.Of(id).AcceptPublished(signed(t, forger, "node:b")); changed || !errors.Is(err, pki.ErrNotSigned) {
 				t.Errorf("%s: AcceptPublished = %v, %v; want false and ErrNotSigned", kind, changed, err)
 			}
 		}
 		genuine := signed(t, a, "node:b")
-		raw := blocks(genuine, pemPublished)[0]
+		raw := pki.Blocks(genuine, "PARLEY REVOCATION LIST")[0]
 		for i := range raw {
 			altered := bytes.Clone(raw)
 			altered[i] ^= 1
-			if changed, err := friend.Of(id).AcceptPublished(encodePEM(pemPublished, altered)); changed || err == nil {
+			if changed, err := friend.Of(id).AcceptPublished(pki.EncodePEM("PARLEY REVOCATION LIST", altered)); changed || err == nil {
 				t.Fatalf("%s: a list with byte %d modified was accepted", kind, i)
 			}
 		}
@@ -121,19 +122,19 @@ func TestPublishedListCannotBeForged(t *testing.T) {
 
 func TestFileAndPublishedListsAreMerged(t *testing.T) {
 	a, dirs := issueNodes(t, "shop", "a", "b", "c")
-	putFile(t, dirs["a"], FileRevoked, []byte("node:c\n"))
+	putFile(t, dirs["a"], pki.FileRevoked, []byte("node:c\n"))
 	list := bytes.ReplaceAll(signed(t, a, "node:b"), []byte("\n"), []byte("\r\n"))
-	putFile(t, dirs["a"], FilePublished, append([]byte("\ufeff"), list...))
+	putFile(t, dirs["a"], pki.FilePublished, append([]byte("\ufeff"), list...))
 	both := load(t, dirs["a"])
 	wantRejected(t, both, "b", "c")
 
-	putFile(t, dirs["b"], FilePublished, signed(t, a, "node:c\nnode:b")) // b must still load, although the list revokes b
+	putFile(t, dirs["b"], pki.FilePublished, signed(t, a, "node:c\nnode:b")) // b must still load, although the list revokes b
 	entries, digest := load(t, dirs["b"]).Revocations()
 	if _, want := both.Revocations(); entries != 2 || digest != want {
 		t.Errorf("got %d entries with digest %s, want 2 with digest %s", entries, digest, want)
 	}
 
-	putFile(t, dirs["c"], FilePublished, []byte("node:b\n"))
+	putFile(t, dirs["c"], pki.FilePublished, []byte("node:b\n"))
 	if w := load(t, dirs["c"]).Warnings(); len(w) != 1 || !strings.Contains(w[0].String(), "revoked.signed cannot be used") {
 		t.Errorf("unsigned file: got warnings %v, want one that it cannot be used", w)
 	}
@@ -142,37 +143,21 @@ func TestFileAndPublishedListsAreMerged(t *testing.T) {
 func TestEachCAHasSeparateList(t *testing.T) {
 	old, _ := issueNodes(t, "shop")
 	next, dirs := issueNodes(t, "shop", "a")
-	trusted, err := os.ReadFile(filepath.Join(dirs["a"], FileAuthority))
+	trusted, err := os.ReadFile(filepath.Join(dirs["a"], pki.FileAuthority))
 	if err != nil {
 		t.Fatal(err)
 	}
-	putFile(t, dirs["a"], FileAuthority, append(encodePEM(pemCertificate, old.cert.Raw), trusted...))
+	putFile(t, dirs["a"], pki.FileAuthority, append(pki.EncodePEM(pki.PEMCertificate, old.Certificate().Raw), trusted...))
 	id := load(t, dirs["a"])
 	if _, err := friend.Of(id).AcceptPublished(append(signed(t, old, "node:b"), signed(t, next, "node:c")...)); err != nil {
 		t.Fatal(err)
 	}
 	wantRejected(t, id, "b", "c")
-	putFile(t, dirs["a"], FilePublished, friend.Of(id).Published())
-	putFile(t, dirs["a"], FileAuthority, trusted)
+	putFile(t, dirs["a"], pki.FilePublished, friend.Of(id).Published())
+	putFile(t, dirs["a"], pki.FileAuthority, trusted)
 	mustReload(t, id)
 	wantRejected(t, id, "c")
 	if w := id.Warnings(); len(w) > 0 {
 		t.Error(w)
 	}
-}
-
-func FuzzPublishedList(f *testing.F) {
-	a, err := NewAuthority("shop", AuthorityConfig{})
-	if err != nil {
-		f.Fatal(err)
-	}
-	genuine := blocks(signed(f, a, "node:b\nserial:4f"), pemPublished)[0]
-	fuzzing.Add(f, genuine)
-	f.Fuzz(func(t *testing.T, raw []byte) {
-		var err error
-		fuzzing.Allocs(t, len(raw), func() { _, _, err = openList(raw, "shop", []*x509.Certificate{a.cert}) })
-		if (err == nil) != bytes.Equal(raw, genuine) {
-			t.Errorf("openList(%x) returned %v, want success only for the genuine list", raw, err)
-		}
-	})
 }

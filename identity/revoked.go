@@ -2,92 +2,75 @@ package identity
 
 import (
 	"bytes"
-	"crypto/sha256"
-	"encoding/hex"
+	"errors"
 	"fmt"
-	"maps"
-	"slices"
-	"strings"
+	"io/fs"
+	"path/filepath"
 
-	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/auth/pki"
+	"github.com/parley-mesh/parley/internal/storage/fsutil"
 )
-
-// revoked lists the nodes and certificates that are rejected even though they are otherwise valid. The zero value
-// represents a missing file.
-type revoked struct {
-	nodes, serials map[string]bool
-}
-
-func (r revoked) exists() bool { return r.nodes != nil }
-
-func (r revoked) has(p *Peer) bool { return r.nodes[p.Name] || r.serials[p.Serial] }
-
-func (r revoked) union(other revoked) revoked {
-	both := revoked{nodes: make(map[string]bool), serials: make(map[string]bool)}
-	for _, list := range []revoked{r, other} {
-		maps.Copy(both.nodes, list.nodes)
-		maps.Copy(both.serials, list.serials)
-	}
-	return both
-}
-
-func (r revoked) lines() (lines []string) {
-	for name := range r.nodes {
-		lines = append(lines, "node:"+name)
-	}
-	for serial := range r.serials {
-		lines = append(lines, "serial:"+serial)
-	}
-	slices.Sort(lines)
-	return lines
-}
-
-// digest returns a hash of the entries that ignores their order, formatting and comments.
-func (r revoked) digest() string {
-	sum := sha256.Sum256(fmt.Append(nil, slices.Sorted(maps.Keys(r.nodes)), slices.Sorted(maps.Keys(r.serials))))
-	return hex.EncodeToString(sum[:16])
-}
 
 // Revocations returns the number of revocations in effect, from both the file and published lists, and a
 // digest of them. Nodes that reject the same names and serial numbers have the same digest. The digest is
 // never empty.
 func (id *Identity) Revocations() (entries int, digest string) {
 	s := id.current.Load()
-	return len(s.revoked.nodes) + len(s.revoked.serials), s.revokedDigest
+	return len(s.revoked.Nodes) + len(s.revoked.Serials), s.revokedDigest
 }
 
-// parseRevoked parses lines such as "node:node7" and "serial:4f2a". # starts a comment.
-func parseRevoked(b []byte) (revoked, error) {
-	r := revoked{nodes: make(map[string]bool), serials: make(map[string]bool)}
-	number := 0
-	for line := range bytes.Lines(b) {
-		number++
-		text, _, _ := strings.Cut(string(line), "#")
-		if text = strings.TrimSpace(text); text == "" {
-			continue
-		}
-		kind, value, _ := strings.Cut(text, ":")
-		digits := strings.TrimLeft(strings.ToLower(value), "0")
-		switch {
-		case kind == "node" && codec.ValidName(value) == nil:
-			r.nodes[value] = true
-		case kind == "serial" && digits != "" && strings.Trim(digits, "0123456789abcdef") == "":
-			r.serials[digits] = true
-		default:
-			return revoked{}, fmt.Errorf("line %d: %.80q is neither node:NAME nor serial:HEX", number, text)
-		}
+// setPublished applies lists in addition to the "revoked" file. s must not be in use yet.
+func (s *state) setPublished(lists pki.Published) {
+	s.published, s.signed = lists, lists.Encode()
+	s.revoked = s.listed
+	for _, list := range lists {
+		s.revoked = s.revoked.Union(list.Revoked)
 	}
-	return r, nil
+	s.revokedDigest = s.revoked.Digest()
 }
 
-// RevokedLine returns the line to add to the "revoked" file. who is either a node name, to revoke the node, or
-// serial:HEX, to revoke one certificate.
-func RevokedLine(who string) (string, error) {
-	if codec.ValidName(who) == nil {
-		who = "node:" + who
+// readPublished merges the revocation lists of the previous state, which may be nil, with those in the directory.
+// Replacing or deleting the file never rolls a list back. A list is dropped once its CA is no longer trusted.
+func (s *state) readPublished(dir string, before *state) {
+	var lists pki.Published
+	if before != nil {
+		lists, _ = lists.With(before.signed, s.cluster, s.authorities)
 	}
-	if _, err := parseRevoked([]byte(who)); err != nil || strings.ContainsAny(who, "# \n\r\t") {
-		return "", fmt.Errorf("%.80q is neither a node name nor serial:HEX", who)
+	path := filepath.Join(dir, pki.FilePublished)
+	signed, err := fsutil.ReadRegular(path, pki.MaxPublished)
+	if err == nil {
+		lists, err = lists.With(signed, s.cluster, s.authorities)
 	}
-	return who, nil
+	if err != nil && !errors.Is(err, fs.ErrNotExist) && len(lists) == 0 {
+		s.warnings = append(s.warnings, Warning{
+			pki.FilePublished + " cannot be used",
+			fmt.Sprintf("%v; delete %s, and the node will fetch the list from the cluster", err, path),
+		})
+	}
+	s.setPublished(lists)
+}
+
+// Published returns the published revocation lists that are in effect, or nil if there are none. The caller
+// must not modify the result.
+func (x *identityAPI) Published() []byte { return x.id.current.Load().signed }
+
+// AcceptPublished applies revocation lists from [pki.Authority.SignRevoked], unless newer ones are already in
+// effect, and reports whether anything changed. A change is signaled through [Identity.Changed], but is not
+// written to disk.
+//
+// Errors: [pki.ErrNotSigned], or an error for a malformed list. Valid lists in the same input are still applied.
+func (x *identityAPI) AcceptPublished(signed []byte) (changed bool, err error) {
+	id := x.id
+	id.mu.Lock()
+	defer id.mu.Unlock()
+	old := id.current.Load()
+	lists, err := old.published.With(signed, old.cluster, old.authorities)
+	if bytes.Equal(lists.Encode(), old.signed) {
+		return false, err
+	}
+	s := id.newState(old.files)
+	s.setPublished(lists)
+	id.current.Store(s)
+	close(old.replaced)
+	return true, err
 }

@@ -5,8 +5,9 @@ import (
 	"crypto/ecdsa"
 	"crypto/ed25519"
 	"crypto/rand"
-	"crypto/sha256"
 	"encoding/binary"
+
+	"github.com/parley-mesh/parley/internal/auth/pki"
 )
 
 // sealVersion is the first byte of a full seal. It is followed by the length of the compact certificate (2 bytes,
@@ -16,8 +17,8 @@ const sealVersion = 1
 const sealHead = 1 + 2
 
 // Seal signs a message so that it can be verified after other nodes have relayed it. The returned seal
-// contains the signature and the compressed certificate. It is about 270 bytes with a certificate from an
-// [Authority], and up to 4.2 KiB with other certificates.
+// contains the signature and the compressed certificate. It is about 270 bytes with a certificate from
+// "parley ca", and up to 4.2 KiB with other certificates.
 //
 // The seal is valid only for the same purpose and the same division of the message into parts.
 func (id *Identity) Seal(purpose string, message ...[]byte) ([]byte, error) {
@@ -39,10 +40,10 @@ func (s *state) sign(purpose string, message [][]byte) ([]byte, error) {
 	if _, ec := key.Public().(*ecdsa.PublicKey); ec {
 		options = crypto.SHA256
 	}
-	return key.Sign(rand.Reader, signedDigest(s.cluster, purpose, message), options)
+	return key.Sign(rand.Reader, pki.SignedDigest(s.cluster, purpose, message), options)
 }
 
-// Open verifies a seal from [Identity.Seal] or [Identity.ShortSeal] against the purpose and message, and returns the
+// Open verifies a seal from [Identity.Seal] against the purpose and message, and returns the
 // signer. The result is shared between calls and must not be modified.
 //
 // Errors: [*PeerError].
@@ -55,7 +56,7 @@ func (id *Identity) Open(seal []byte, purpose string, message ...[]byte) (*Peer,
 	if isShort(seal) {
 		purpose += shortPurpose
 	}
-	digest := signedDigest(s.cluster, purpose, message)
+	digest := pki.SignedDigest(s.cluster, purpose, message)
 	good := false
 	switch key := c.cert.PublicKey.(type) {
 	case ed25519.PublicKey:
@@ -74,7 +75,7 @@ const maxECDSA = 72
 
 func (id *Identity) sealer(s *state, seal []byte) (c checked, signature []byte, err error) {
 	if isShort(seal) {
-		c, err = id.verifyFingerprint(s, Fingerprint(seal[1:shortHead]))
+		c, err = id.verifyFingerprint(s, pki.Fingerprint(seal[1:shortHead]))
 		return c, seal[shortHead:], err
 	}
 	if len(seal) < sealHead || seal[0] != sealVersion {
@@ -86,21 +87,6 @@ func (id *Identity) sealer(s *state, seal []byte) (c checked, signature []byte, 
 	}
 	c, err = id.unpack(s, seal[sealHead:size])
 	return c, seal[size:], err
-}
-
-func signedDigest(cluster, purpose string, message [][]byte) []byte {
-	h := sha256.New()
-	part := func(b []byte) {
-		h.Write(binary.BigEndian.AppendUint64(nil, uint64(len(b))))
-		h.Write(b)
-	}
-	h.Write([]byte("parley seal 1\n"))
-	part([]byte(cluster))
-	part([]byte(purpose))
-	for _, b := range message {
-		part(b)
-	}
-	return h.Sum(nil)
 }
 
 // SealSize returns the maximum size in bytes of a full seal made with the current certificate.

@@ -2,8 +2,9 @@ package identity
 
 import (
 	"crypto/sha256"
-	"fmt"
 	"slices"
+
+	"github.com/parley-mesh/parley/internal/auth/pki"
 )
 
 // A short seal is the byte shortVersion, the fingerprint of the certificate, and the signature.
@@ -16,31 +17,17 @@ const (
 	shortPurpose = "\x00short"
 )
 
-// MaxShortSeal is the size of the largest short seal, in bytes.
-const MaxShortSeal = 105
-
-// Fingerprint is the SHA-256 hash of a certificate in DER.
-type Fingerprint = [sha256.Size]byte
-
-// UnknownCertificateError means that a short seal refers to a certificate that this Identity has not seen.
-// Pass the certificate to [Identity.Remember] and open the seal again.
-type UnknownCertificateError struct{ Fingerprint Fingerprint }
-
-func (e *UnknownCertificateError) Error() string {
-	return fmt.Sprintf("its certificate (SHA-256 %x) has not arrived yet", e.Fingerprint)
-}
-
 // ShortSeal is like [Identity.Seal], but includes only the certificate's fingerprint instead of the
 // certificate. A peer can verify a short seal once it has seen the certificate, in a full seal or through
-// [Identity.Remember].
-func (id *Identity) ShortSeal(purpose string, message ...[]byte) ([]byte, error) {
-	s := id.current.Load()
+// Remember.
+func (x *identityAPI) ShortSeal(purpose string, message ...[]byte) ([]byte, error) {
+	s := x.id.current.Load()
 	signature, err := s.sign(purpose+shortPurpose, message)
 	if err != nil {
 		return nil, err
 	}
 	sum := sha256.Sum256(s.leaf.Raw)
-	id.certificates.Put(sum, s.leaf.Raw, cacheSize)
+	x.id.certificates.Put(sum, s.leaf.Raw, cacheSize)
 	return slices.Concat([]byte{shortVersion}, sum[:], signature), nil
 }
 
@@ -49,35 +36,35 @@ func (id *Identity) ShortSeal(purpose string, message ...[]byte) ([]byte, error)
 // files.
 //
 // Errors: [*PeerError].
-func (id *Identity) Remember(der []byte) error {
+func (x *identityAPI) Remember(der []byte) error {
 	if len(der) > maxLeaf {
 		return &PeerError{Err: errLargeLeaf}
 	}
-	_, err := id.verifyDER(id.current.Load(), slices.Clone(der))
+	_, err := x.id.verifyDER(x.id.current.Load(), slices.Clone(der))
 	return err
 }
 
 // Remembered returns the cached DER-encoded certificate with the given fingerprint, or nil.
-func (id *Identity) Remembered(f Fingerprint) []byte {
-	der, _ := id.certificates.Get(f, cacheSize)
+func (x *identityAPI) Remembered(f pki.Fingerprint) []byte {
+	der, _ := x.id.certificates.Get(f, cacheSize)
 	return slices.Clone(der)
 }
 
 // CertificateOf returns the DER-encoded certificate that a short seal refers to. It returns nil for a full
 // seal or an unknown certificate.
-func (id *Identity) CertificateOf(seal []byte) []byte {
+func (x *identityAPI) CertificateOf(seal []byte) []byte {
 	if !isShort(seal) {
 		return nil
 	}
-	return id.Remembered(Fingerprint(seal[1:shortHead]))
+	return x.Remembered(pki.Fingerprint(seal[1:shortHead]))
 }
 
 func isShort(seal []byte) bool { return len(seal) >= shortHead && seal[0] == shortVersion }
 
-func (id *Identity) verifyFingerprint(s *state, f Fingerprint) (checked, error) {
+func (id *Identity) verifyFingerprint(s *state, f pki.Fingerprint) (checked, error) {
 	der, ok := id.certificates.Get(f, cacheSize)
 	if !ok {
-		return checked{}, &PeerError{Err: &UnknownCertificateError{f}}
+		return checked{}, &PeerError{Err: &pki.UnknownCertificateError{Fingerprint: f}}
 	}
 	return id.verifyDER(s, der)
 }

@@ -6,6 +6,8 @@ import (
 	"slices"
 	"testing"
 
+	"github.com/parley-mesh/parley/internal/auth/pki"
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/testutil/fuzzing"
 )
 
@@ -17,19 +19,19 @@ func FuzzShortSeal(f *testing.F) {
 	if err != nil {
 		f.Fatal(err)
 	}
-	short, err1 := signer.ShortSeal("test")
+	short, err1 := friend.Of(signer).ShortSeal("test")
 	full, err2 := signer.Seal("test")
-	foreign, err3 := stranger.ShortSeal("test")
+	foreign, err3 := friend.Of(stranger).ShortSeal("test")
 	if err := errors.Join(err1, err2, err3); err != nil {
 		f.Fatal(err)
 	}
-	if _, err := reader.Open(short, "test"); !errors.As(err, new(*UnknownCertificateError)) {
+	if _, err := reader.Open(short, "test"); !errors.As(err, new(*pki.UnknownCertificateError)) {
 		f.Fatalf("Open before the certificate is known: got %v, want an UnknownCertificateError", err)
 	}
-	if err := reader.Remember(signer.Certificate().Raw); err != nil {
+	if err := friend.Of(reader).Remember(signer.Certificate().Raw); err != nil {
 		f.Fatal(err)
 	}
-	if reader.Remember(stranger.Certificate().Raw) == nil {
+	if friend.Of(reader).Remember(stranger.Certificate().Raw) == nil {
 		f.Fatal("Remember accepted a certificate from another CA")
 	}
 	fuzzing.Add(f, short[1:])
@@ -46,7 +48,7 @@ func FuzzShortSeal(f *testing.F) {
 }
 
 func TestMaxShortSealMatchesTheFormat(t *testing.T) {
-	if want := shortHead + maxECDSA; MaxShortSeal != want {
-		t.Errorf("got MaxShortSeal %d, want %d", MaxShortSeal, want)
+	if want := shortHead + maxECDSA; pki.MaxShortSeal != want {
+		t.Errorf("got MaxShortSeal %d, want %d", pki.MaxShortSeal, want)
 	}
 }

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/parley-mesh/parley/internal/auth/pki"
 	"github.com/parley-mesh/parley/internal/auth/secretfile"
 	"github.com/parley-mesh/parley/internal/storage/fsutil"
 )
@@ -29,13 +30,13 @@ func (id *Identity) currentInputs() inputs {
 	if err != nil {
 		return inputs{} // force a reload; the files may be readable even if the directory is not
 	}
-	fmt.Fprintln(h, secretfile.Check(filepath.Join(id.dir, FileKey)))
+	fmt.Fprintln(h, secretfile.Check(filepath.Join(id.dir, pki.FileKey)))
 	for _, entry := range entries {
 		name := entry.Name()
 		fmt.Fprintf(h, "%q\n", name)
 		switch strings.ToLower(name) { // some file systems ignore case
-		case FileAuthority, FileCertificate, FileKey, FileRevoked, FilePolicy, FilePublished:
-			text, err := fsutil.ReadRegular(filepath.Join(id.dir, name), max(maxFile, MaxPublished))
+		case pki.FileAuthority, pki.FileCertificate, pki.FileKey, pki.FileRevoked, pki.FilePolicy, pki.FilePublished:
+			text, err := fsutil.ReadRegular(filepath.Join(id.dir, name), max(pki.MaxFile, pki.MaxPublished))
 			fmt.Fprintln(h, len(text), err)
 			h.Write(text)
 		}

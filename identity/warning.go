@@ -1,12 +1,13 @@
 package identity
 
 import (
-	"bytes"
 	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
+
+	"github.com/parley-mesh/parley/internal/auth/fileerr"
 )
 
 // Warning describes a security setting that probably does not work as its author intended.
@@ -22,7 +23,12 @@ type Warning struct {
 // String joins Problem and Detail.
 func (w Warning) String() string { return w.Problem + ": " + w.Detail }
 
-const maxWarnings = 16
+func warningsOf(all []fileerr.Warning) (converted []Warning) {
+	for _, w := range all {
+		converted = append(converted, Warning(w))
+	}
+	return converted
+}
 
 // Warnings returns the mistakes that did not prevent the directory from loading, such as a policy line that
 // can never match. While Reload is failing, the last warning reports that failure.
@@ -53,23 +59,4 @@ func misnamed(dir, name string) []Warning {
 		}
 	}
 	return nil
-}
-
-// parseLines parses a file, accepting a lone CR as a line ending. Otherwise a single comment would hide all following
-// lines. Older releases treated a lone CR as a space, so a file that is valid only when read that way loads with a
-// warning.
-func parseLines[T any](name string, text []byte, parse func([]byte) (T, error)) (T, []Warning, error) {
-	unix := bytes.ReplaceAll(text, []byte("\r\n"), []byte("\n"))
-	parsed, err := parse(bytes.ReplaceAll(unix, []byte("\r"), []byte("\n")))
-	if err == nil {
-		return parsed, nil, nil
-	}
-	parsed, stillInvalid := parse(text)
-	if stillInvalid != nil {
-		return parsed, nil, err
-	}
-	return parsed, []Warning{{
-		name + " uses CR alone as a line ending, so its lines are read as one line",
-		fmt.Sprintf("use LF or CRLF line endings, and correct %v", err),
-	}}, nil
 }

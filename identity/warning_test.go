@@ -5,6 +5,8 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/parley-mesh/parley/internal/auth/pki"
 )
 
 // withFile loads a new identity whose directory also contains the given file.
@@ -44,8 +46,8 @@ func TestMisspelledRulesStillReserveNames(t *testing.T) {
 		"tag:role=web":              "role=web",
 		"payments,role=web,zone=eu": "payments role=web zone=eu",
 	} {
-		for kind, may := range map[string]func(*Identity, *Peer, string) bool{enter: (*Identity).MayEnter, offer: (*Identity).MayOffer} {
-			id := withFile(t, FilePolicy, "# ours\nnode:worker-* "+kind+" "+written+"\n")
+		for kind, may := range map[string]func(*Identity, *Peer, string) bool{"enter": (*Identity).MayEnter, "offer": (*Identity).MayOffer} {
+			id := withFile(t, pki.FilePolicy, "# ours\nnode:worker-* "+kind+" "+written+"\n")
 			for name := range strings.FieldsSeq(meant) {
 				if may(id, guest, name) || !may(id, worker, name) {
 					t.Errorf("%s %s does not reserve %s for the workers", kind, written, name)
@@ -63,7 +65,7 @@ func TestMisspelledRulesStillReserveNames(t *testing.T) {
 
 // Nodes must agree on what a policy allows, whichever version of Go built them.
 func TestPolicyIgnoresCharactersNewerThanUnicode15(t *testing.T) {
-	id := withFile(t, FilePolicy, "node:worker-* enter pay\U0001FAE9ments")
+	id := withFile(t, pki.FilePolicy, "node:worker-* enter pay\U0001FAE9ments")
 	guest := &Peer{Name: "guest"}
 	if id.MayEnter(guest, "@payments") {
 		t.Error("the rule does not reserve @payments")
@@ -83,7 +85,7 @@ func TestMisplacedEnterStillReserves(t *testing.T) {
 		`node:worker-* enter "team=site reliability"`:     "@team=site reliability",
 		"node:* send *  node:worker-* enter a,payments #": "@payments",
 	} {
-		id := withFile(t, FilePolicy, policy)
+		id := withFile(t, pki.FilePolicy, policy)
 		if id.MayEnter(&Peer{Name: "guest"}, group) || !id.MayEnter(&Peer{Name: "worker-1"}, group) || len(id.Warnings()) == 0 {
 			t.Errorf("%q does not reserve %s with a warning: %q", policy, group, id.Warnings())
 		}
@@ -91,14 +93,14 @@ func TestMisplacedEnterStillReserves(t *testing.T) {
 }
 
 func TestOfferRuleWithRoleSuffixReservesName(t *testing.T) {
-	id := withFile(t, FilePolicy, "node:bank offer payments/rep")
+	id := withFile(t, pki.FilePolicy, "node:bank offer payments/rep")
 	if id.MayOffer(&Peer{Name: "guest"}, "payments") || len(id.Warnings()) != 1 {
 		t.Errorf("want payments to be reserved, with one warning; got warnings %q", id.Warnings())
 	}
 }
 
 func TestInferredRulesGrantNoAccess(t *testing.T) {
-	id := withFile(t, FilePolicy, "node:bank enter payments\nnode:guest enter >\nnode:guest send a,b\n")
+	id := withFile(t, pki.FilePolicy, "node:bank enter payments\nnode:guest enter >\nnode:guest send a,b\n")
 	guest := &Peer{Name: "guest"}
 	if id.MayEnter(guest, "@payments") || id.Allows(guest, "send", "a") || !id.Allows(guest, "send", "a,b") {
 		t.Error("a misspelled line changed what the literal policy allows")
@@ -107,26 +109,26 @@ func TestInferredRulesGrantNoAccess(t *testing.T) {
 
 func TestSuspiciousTopicsCauseWarnings(t *testing.T) {
 	for _, word := range []string{"orders.*,invoices", `"invoices"`, "orders.>", "orders.#", "home/+/temp", "@payments", "in\u200bvoices"} {
-		w := withFile(t, FilePolicy, "node:* send "+word).Warnings()
+		w := withFile(t, pki.FilePolicy, "node:* send "+word).Warnings()
 		if len(w) != 1 || !strings.HasPrefix(w[0].Problem, "line 1 of the policy") || strings.Contains(w[0].Problem, word) {
 			t.Errorf("%s: got warnings %q, want one that refers to line 1 without quoting the topic", word, w)
 		}
 	}
 	const correct = "\ufeff# a, b.#\r\nnode:web-* send,request orders.* c++ größe $keys offer# all\r\ntag:role=admin * *\r\n" +
 		"node:bank-* offer,sp payments eu/pay*\r\nnode:w-* enter @workers role=web url=http://x app/* *\r\n"
-	if w := withFile(t, FilePolicy, correct).Warnings(); len(w) > 0 {
+	if w := withFile(t, pki.FilePolicy, correct).Warnings(); len(w) > 0 {
 		t.Errorf("got warnings %q for a correct policy, want none", w)
 	}
 }
 
 func TestLinesThatEndWithCR(t *testing.T) {
-	if withFile(t, FilePolicy, "# ours\rnode:worker-* enter payments\r").MayEnter(&Peer{Name: "guest"}, "@payments") {
+	if withFile(t, pki.FilePolicy, "# ours\rnode:worker-* enter payments\r").MayEnter(&Peer{Name: "guest"}, "@payments") {
 		t.Error("the rule after a CR-terminated comment was ignored")
 	}
-	if n, _ := withFile(t, FileRevoked, "# lost\rnode:node3\r").Revocations(); n != 1 {
+	if n, _ := withFile(t, pki.FileRevoked, "# lost\rnode:node3\r").Revocations(); n != 1 {
 		t.Error("the revocation after a CR-terminated comment was ignored")
 	}
-	if w := withFile(t, FileRevoked, "# lost\rnode3\r").Warnings(); len(w) != 1 || !strings.Contains(w[0].Detail, "line 2") {
+	if w := withFile(t, pki.FileRevoked, "# lost\rnode3\r").Warnings(); len(w) != 1 || !strings.Contains(w[0].Detail, "line 2") {
 		t.Errorf("malformed entry after a CR: got warnings %q, want one about line 2", w)
 	}
 }
@@ -147,16 +149,16 @@ func TestWarningsFollowReload(t *testing.T) {
 		}
 	}
 	expect("policy.txt is ignored")
-	rename("policy.txt", FilePolicy)
+	rename("policy.txt", pki.FilePolicy)
 	expect("")
-	rename(FilePolicy, "away")
+	rename(pki.FilePolicy, "away")
 	expect("cannot reload the identity")
-	rename("away", FilePolicy)
+	rename("away", pki.FilePolicy)
 	expect("")
 }
 
 func TestLinkToAMissingFile(t *testing.T) {
-	for _, name := range []string{FilePolicy, FileRevoked} {
+	for _, name := range []string{pki.FilePolicy, pki.FileRevoked} {
 		dir := withFile(t, "other", "").Dir()
 		if err := os.Symlink("unmounted", filepath.Join(dir, name)); err != nil {
 			t.Skip(err)
@@ -173,7 +175,7 @@ func TestLinkToAMissingFile(t *testing.T) {
 
 func TestRevocationDigestIgnoresFormatting(t *testing.T) {
 	digest := func(text string) string {
-		_, d := withFile(t, FileRevoked, text).Revocations()
+		_, d := withFile(t, pki.FileRevoked, text).Revocations()
 		return d
 	}
 	list := digest("node:a\nserial:4f\n")
@@ -190,7 +192,7 @@ func TestRevocationDigestIgnoresFormatting(t *testing.T) {
 
 func TestCapitalizedPolicyFileCausesWarning(t *testing.T) {
 	id := withFile(t, "Policy", "node:a send *\n")
-	if _, err := os.Stat(filepath.Join(id.Dir(), FilePolicy)); err == nil {
+	if _, err := os.Stat(filepath.Join(id.Dir(), pki.FilePolicy)); err == nil {
 		t.Skip("this file system ignores case")
 	}
 	if w := id.Warnings(); len(w) != 1 || !strings.HasPrefix(w[0].Problem, "Policy is ignored") {

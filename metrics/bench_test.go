@@ -11,14 +11,15 @@ import (
 	"testing"
 	"time"
 
-	"github.com/prometheus/client_golang/prometheus"
-	"github.com/prometheus/client_golang/prometheus/collectors"
-	"github.com/prometheus/client_golang/prometheus/promhttp"
-
 	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/friend"
+	"github.com/parley-mesh/parley/test/tools/fakenode"
 	"github.com/parley-mesh/parley/unicast"
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/collectors"
+	"github.com/prometheus/client_golang/prometheus/promhttp"
 )
 
 var silent = slog.New(slog.DiscardHandler)
@@ -43,7 +44,7 @@ func startHub(b *testing.B) *parley.Node {
 
 // detachable is a Directory whose cluster node can be closed and released, so that a thousand Messengers fit in one
 // process.
-type detachable struct{ unicast.Directory }
+type detachable struct{ fakenode.Directory }
 
 func (*detachable) Withdraw(string) error { return nil }
 func (*detachable) Lookup(string, string) (codec.Endpoint, error) {
@@ -60,7 +61,7 @@ func BenchmarkScrape(b *testing.B) {
 		node, err := cluster.Start(cluster.Config{Name: fmt.Sprint("peer", i), Bind: "127.0.0.1:0", Profile: cluster.WAN, Logger: silent})
 		check(b, err)
 		dir := &detachable{node}
-		mail, err := unicast.Listen(dir, unicast.NewMux(), unicast.Config{Logger: silent})
+		mail, err := friend.Of(new(unicast.Messenger)).Listen(fakenode.Of(dir), unicast.NewMux(), unicast.Config{Logger: silent})
 		check(b, err)
 		defer mail.Close()
 		_, err = node.Join(b.Context(), hub.Addr())

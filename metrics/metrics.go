@@ -1,7 +1,8 @@
 // Package metrics exports a node's metrics to Prometheus.
 //
-// It provides three collectors:
+// It provides four collectors:
 //   - [Collector] exports the metrics of a node.
+//   - [ClusterCollector] exports those of a program that embeds only package cluster.
 //   - [PeerCollector] exports per-peer metrics.
 //   - [SocketCollector] exports the metrics of an SP socket.
 //
@@ -29,9 +30,9 @@ import (
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/friend"
-	"github.com/parley-mesh/parley/internal/net/underlay"
+	"github.com/parley-mesh/parley/internal/monitor/meter"
+	"github.com/parley-mesh/parley/internal/monitor/status"
 	"github.com/parley-mesh/parley/sp"
-	"github.com/parley-mesh/parley/status"
 	"github.com/parley-mesh/parley/unicast"
 	"github.com/prometheus/client_golang/prometheus"
 )
@@ -42,18 +43,27 @@ func Collector(node *parley.Node) prometheus.Collector {
 	c := new(collector)
 	c.addCluster(node.Cluster)
 	c.addMail(node.Mail)
-	c.addLimits(node)
-	c.addStatus(node.Status)
+	c.addLimits(node.Limits)
+	c.addStatus(friend.Of(node).Status())
 	addStats(c, "parley_broadcast_", broadcastRows, node.Broadcast.Stats)
 	addStats(c, "parley_topic_", topicRows, node.Topics.Stats)
 	addStats(c, "parley_net_", netRows, node.Net.Stats)
-	c.addOutboxes(node.Status)
-	c.addBacklog(node.Status)
+	c.addOutboxes(friend.Of(node).Status())
+	c.addBacklog(friend.Of(node).Status())
 	c.addOutboxAt(node)
 	c.addReplication(node)
 	if node.Inbox != nil {
 		addStats(c, "parley_inbox_", inboxRows, node.Inbox.Stats)
 	}
+	return c
+}
+
+// ClusterCollector returns a collector for the membership, gossip, certificate and limits of a [cluster.Node]. [Collector]
+// includes these metrics, so register only one of the two.
+func ClusterCollector(node *cluster.Node) prometheus.Collector {
+	c := new(collector)
+	c.addCluster(node)
+	c.addLimits(friend.Of(node).Usage)
 	return c
 }
 
@@ -118,7 +128,7 @@ func (c *collector) addCluster(node *cluster.Node) {
 	ages := c.histogram("parley_gossip_age_seconds", "Propagation delay of changes to members' signed records, including clock skew.")
 	c.add(func(ch sink) {
 		info(ch, 1, node.Name())
-		away(ch, float64(len(underlay.InspectorOf(friend.Of(node).Router()).Away())))
+		away(ch, float64(len(friend.Of(node).Router().Away())))
 		var failing float64
 		for _, s := range node.Seeds() {
 			if s.Err != nil && !errors.Is(s.Err, cluster.ErrSelf) {
@@ -161,11 +171,11 @@ func (c *collector) addMail(mail *unicast.Messenger) {
 	}
 }
 
-func (c *collector) addLimits(node *parley.Node) {
+func (c *collector) addLimits(limits func() []meter.Limit) {
 	most := c.gauge("parley_limit", "A limit at which the node rejects or delays work.", "limit")
 	used := c.gauge("parley_limit_used", "Current usage of a limit.", "limit")
 	c.add(func(ch sink) {
-		for _, l := range node.Limits() {
+		for _, l := range limits() {
 			most(ch, float64(l.Max), l.Name)
 			used(ch, float64(l.Used), l.Name)
 		}

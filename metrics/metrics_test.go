@@ -13,14 +13,14 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/prometheus/client_golang/prometheus"
-	"github.com/prometheus/client_golang/prometheus/promhttp"
-
 	"github.com/parley-mesh/parley"
+	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/outbox"
 	"github.com/parley-mesh/parley/parleytest"
 	"github.com/parley-mesh/parley/sp"
 	"github.com/parley-mesh/parley/unicast"
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/promhttp"
 )
 
 // scraper returns a function that scrapes the collectors and returns the text. That function fails the test unless each
@@ -149,4 +149,20 @@ func TestEmbeddingNeedsNoPrometheus(t *testing.T) {
 	if mod, err := os.ReadFile("../examples/embed/go.mod"); err != nil || strings.Contains(string(mod), "prometheus") {
 		t.Errorf("want a go.mod without Prometheus; got error %v and contents:\n%s", err, mod)
 	}
+}
+
+func TestClusterCollector(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := parleytest.New(t)
+		bare := c.StartBare(cluster.Config{Name: "bare"})
+		full := c.Start(parley.Config{Name: "full"})
+		c.Converge()
+		text := scraper(t, ClusterCollector(bare))(`parley_node_info{name="bare"} 1`, `parley_members{status="alive"} 2`, `parley_limit{limit="members"}`)
+		all := scraper(t, Collector(full))()
+		for line := range strings.Lines(text) {
+			if strings.HasPrefix(line, "# TYPE") && !strings.Contains(all, line) {
+				t.Errorf("Collector lacks %q", line)
+			}
+		}
+	})
 }

@@ -4,10 +4,9 @@ import (
 	"math"
 	"time"
 
-	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/monitor/backlog"
+	"github.com/parley-mesh/parley/internal/monitor/status"
 	"github.com/parley-mesh/parley/outbox"
-	"github.com/parley-mesh/parley/status"
 )
 
 // addOutboxes exports the local and the shared outbox as one, so that the same alerts cover both.
@@ -15,8 +14,8 @@ func (c *collector) addOutboxes(reporter *status.Reporter) {
 	stats := newTable[outbox.Stats](c, "parley_outbox_", outboxRows)
 	oldest := c.gauge("parley_outbox_oldest_seconds", "Age of the oldest waiting message; 0 if there is none, NaN if the file cannot be read.")
 	c.add(func(ch sink) {
-		if boxes := friend.Of(reporter).Outboxes(); len(boxes) > 0 {
-			stats.Collect(ch, friend.Of(reporter).OutboxStats())
+		if boxes := reporter.Outboxes(); len(boxes) > 0 {
+			stats.Collect(ch, reporter.OutboxStats())
 			oldest(ch, oldestSeconds(boxes))
 		}
 	})
@@ -42,7 +41,7 @@ func oldestSeconds(boxes []*outbox.Outbox) (age float64) {
 func (c *collector) addBacklog(reporter *status.Reporter) {
 	jobs := newTable[backlog.Jobs](c, "parley_group_", backlogRows, "group")
 	c.add(func(ch sink) {
-		busiest, rest := backlog.Busiest(friend.Of(reporter).Backlog())
+		busiest, rest := backlog.Busiest(reporter.Backlog())
 		for _, g := range busiest {
 			jobs.Collect(ch, g.Jobs, g.Name)
 		}

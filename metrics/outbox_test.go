@@ -13,9 +13,9 @@ import (
 	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/monitor/backlog"
+	"github.com/parley-mesh/parley/internal/monitor/status"
 	"github.com/parley-mesh/parley/outbox"
 	"github.com/parley-mesh/parley/parleytest"
-	"github.com/parley-mesh/parley/status"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -54,7 +54,7 @@ func TestSharedOutboxIsReported(t *testing.T) {
 		if err := os.WriteFile(filepath.Join(dir, "outbox.db.damaged-1"), nil, 0o600); err != nil {
 			t.Fatal(err)
 		}
-		r, err := node.Status.Report(t.Context(), status.Query{})
+		r, err := friend.Of(node).Status().Report(t.Context(), status.Query{})
 		if err != nil || len(r.Waiting) != 2 || r.DeadLetters != 1 || len(r.Stores) != 1 || r.Stores[0].Name != "shared_outbox" {
 			t.Errorf("got report %+v, %v; want 2 waiting receivers, 1 dead letter and the store shared_outbox", r, err)
 		}

@@ -14,7 +14,7 @@ var serverStates = []replication.State{replication.Current, replication.Lagging,
 func (c *collector) addOutboxAt(node *parley.Node) {
 	info := c.gauge("parley_shared_outbox_info", "Always 1; the label has the sorted names in this node's --outbox-at.", "servers")
 	c.add(func(ch sink) {
-		if servers := friend.Of(node.Status).OutboxAt(); servers != "" {
+		if servers := friend.Of(node).Status().OutboxAt(); servers != "" {
 			info(ch, 1, strings.ToValidUTF8(servers, "?"))
 		}
 	})
@@ -29,7 +29,7 @@ func (c *collector) addReplication(node *parley.Node) {
 	syncTime := c.gauge("parley_replication_sync_seconds", "Recent average duration of a sync of this server's log of the replicated outbox; 0 if it has no log.")
 	servers := c.gauge("parley_replication_servers", "Servers of the replicated outbox, by the state in which this server sees them.", "state")
 	c.add(func(ch sink) {
-		s := friend.Of(node.Status).Replication()
+		s := friend.Of(node).Status().Replication()
 		if s == nil {
 			return
 		}

@@ -10,11 +10,11 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/net/fairlimit"
 	"github.com/parley-mesh/parley/internal/net/sockerr"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 )
 
 // maxHandshakes limits the concurrent handshakes of incoming connections. Further connections are closed.
@@ -102,51 +102,51 @@ func hungUp(err error) bool {
 
 // admit decides whether to accept a request. If it returns a listener, a slot in that listener's backlog is reserved
 // for c.
-func (n *Network) admit(c *Conn, request codec.DialRequest) (*listener, codec.DialAnswer) {
+func (n *Network) admit(c *Conn, request wirefmt.DialRequest) (*listener, wirefmt.DialAnswer) {
 	if request.Listener == "" {
-		return nil, codec.DialAnswer{Status: codec.DialNoListener}
+		return nil, wirefmt.DialAnswer{Status: wirefmt.DialNoListener}
 	}
 	if r := n.restrictionOf(request.Listener); r != nil && !r.allows(c.remote.Node) {
 		n.count(&n.stats.Refused.Forbidden)
 		n.log.Warn("rejected a connection to an internal listener", "peer", c.remote.Node, "listener", request.Listener)
-		return nil, codec.DialAnswer{Status: codec.DialNoListener} // not DialForbidden, because no policy rule would allow it
+		return nil, wirefmt.DialAnswer{Status: wirefmt.DialNoListener} // not DialForbidden, because no policy rule would allow it
 	}
 	peer := c.certified()
 	if !n.mayDial(peer, request.Listener) {
 		n.count(&n.stats.Refused.Forbidden)
 		friend.Of(n.mail).NoteForbidden(peer.Name, "dial", request.Listener)
 		n.log.Warn("connection rejected by the policy", "peer", peer.Name, "listener", request.Listener)
-		return nil, codec.DialAnswer{Status: codec.DialForbidden}
+		return nil, wirefmt.DialAnswer{Status: wirefmt.DialForbidden}
 	}
 	if request.Group != "" && !n.node.InGroup(request.Group) {
 		n.count(&n.stats.Refused.NotInGroup)
-		return nil, codec.DialAnswer{Status: codec.DialNotInGroup}
+		return nil, wirefmt.DialAnswer{Status: wirefmt.DialNotInGroup}
 	}
 	l, answer := n.reserveSlot(c)
 	switch answer.Status {
-	case codec.DialNoListener:
+	case wirefmt.DialNoListener:
 		answer.Text = strings.Join(n.listenersFor(peer), ", ")
-	case codec.DialBusy:
+	case wirefmt.DialBusy:
 		n.log.Warn("rejected a connection", "peer", c.remote.Node, "listener", request.Listener, "reason", answer.Text)
 	}
 	return l, answer
 }
 
-func (n *Network) reserveSlot(c *Conn) (*listener, codec.DialAnswer) {
+func (n *Network) reserveSlot(c *Conn) (*listener, wirefmt.DialAnswer) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	busy := func(format string, args ...any) (*listener, codec.DialAnswer) {
+	busy := func(format string, args ...any) (*listener, wirefmt.DialAnswer) {
 		n.stats.Refused.Busy++
-		return nil, codec.DialAnswer{Status: codec.DialBusy, Text: fmt.Sprintf(format, args...)}
+		return nil, wirefmt.DialAnswer{Status: wirefmt.DialBusy, Text: fmt.Sprintf(format, args...)}
 	}
 	l := n.listeners[c.remote.Listener]
 	switch {
 	case n.refusing:
 		n.stats.Refused.Closing++
-		return nil, codec.DialAnswer{Status: codec.DialClosing}
+		return nil, wirefmt.DialAnswer{Status: wirefmt.DialClosing}
 	case l == nil:
 		n.stats.Refused.NoListener++
-		return nil, codec.DialAnswer{Status: codec.DialNoListener}
+		return nil, wirefmt.DialAnswer{Status: wirefmt.DialNoListener}
 	case len(l.backlog)+l.reserved >= n.cfg.Backlog:
 		return busy("its Backlog of %d connections waiting for Accept is full", n.cfg.Backlog)
 	case n.incoming.all >= n.cfg.MaxAccepted:
@@ -156,7 +156,7 @@ func (n *Network) reserveSlot(c *Conn) (*listener, codec.DialAnswer) {
 	}
 	l.reserved++
 	n.addLocked(c)
-	return l, codec.DialAnswer{Status: codec.DialAccepted}
+	return l, wirefmt.DialAnswer{Status: wirefmt.DialAccepted}
 }
 
 // mayDial reports whether the policy lets peer dial a listener. peer is nil in an unsecured cluster.

@@ -8,7 +8,7 @@ import (
 	"os"
 	"strings"
 
-	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/unicast"
 )
@@ -104,11 +104,11 @@ func (e groupError) Error() string {
 
 func (e groupError) Unwrap() []error { return e }
 
-func refusal(request codec.DialRequest, answer codec.DialAnswer) error {
+func refusal(request wirefmt.DialRequest, answer wirefmt.DialAnswer) error {
 	switch answer.Status {
-	case codec.DialAccepted:
+	case wirefmt.DialAccepted:
 		return nil
-	case codec.DialNoListener:
+	case wirefmt.DialNoListener:
 		if answer.Text == "" {
 			return fmt.Errorf("%w (call Listen(%q) on that node)", ErrNoListener, request.Listener)
 		}
@@ -116,13 +116,13 @@ func refusal(request codec.DialRequest, answer codec.DialAnswer) error {
 			return downError{&wiring.PortDownError{Reason: reason}}
 		}
 		return fmt.Errorf("%w (%w)", ErrNoListener, &wiring.OtherListenersError{Names: answer.Text})
-	case codec.DialNotInGroup:
+	case wirefmt.DialNotInGroup:
 		return ErrNotInGroup
-	case codec.DialForbidden:
+	case wirefmt.DialForbidden:
 		return fmt.Errorf(`%w (that node's policy needs a line such as "node:%s dial %s")`, ErrForbidden, request.From, request.Listener)
-	case codec.DialBusy:
+	case wirefmt.DialBusy:
 		return fmt.Errorf("%w: %s (try again later)", ErrBusy, answer.Text)
-	case codec.DialClosing:
+	case wirefmt.DialClosing:
 		return ErrClosing
 	}
 	return fmt.Errorf("the node does not understand the request: %s", answer.Text)

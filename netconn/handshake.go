@@ -9,17 +9,18 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 )
 
 // In a secured cluster, a connection begins with a TLS handshake. The dialer then sends a request and receives a
 // reply.
 
 // protocol is the ALPN protocol name, which distinguishes these connections from a node's other TLS connections.
-const protocol = "parley/connection"
+const protocolName = "parley/connection"
 
 func tlsConfig(id *identity.Identity) *tls.Config {
 	config := id.TLS()
-	config.NextProtos = []string{protocol}
+	config.NextProtos = []string{protocolName}
 	config.DynamicRecordSizingDisabled = true // Conn.Write relies on each tls.Conn.Write producing one record
 	return config
 }
@@ -32,7 +33,7 @@ func (c *Conn) authenticate() error {
 		return err
 	}
 	state := c.tls.ConnectionState()
-	if state.NegotiatedProtocol != protocol {
+	if state.NegotiatedProtocol != protocolName {
 		return errors.New("the peer uses a different protocol")
 	}
 	certificate := state.PeerCertificates[0]
@@ -46,7 +47,7 @@ func (c *Conn) authenticate() error {
 	return nil
 }
 
-func (c *Conn) readRequest() (request codec.DialRequest, err error) {
+func (c *Conn) readRequest() (request wirefmt.DialRequest, err error) {
 	if err := c.authenticate(); err != nil {
 		return request, err
 	}
@@ -54,12 +55,12 @@ func (c *Conn) readRequest() (request codec.DialRequest, err error) {
 	if err != nil {
 		return request, err
 	}
-	request, err = codec.ParseDialRequest(frame)
+	request, err = wirefmt.ParseDialRequest(frame)
 	if peer := c.certified(); err == nil && peer != nil && peer.Name != request.From {
 		err = fmt.Errorf("the request is from %s, but claims to be from %s", peer.Name, request.From)
 	}
 	if err != nil {
-		_ = writeFrame(c.stream, codec.DialAnswer{Status: codec.DialMalformed, Text: err.Error()}.Append(nil))
+		_ = writeFrame(c.stream, wirefmt.DialAnswer{Status: wirefmt.DialMalformed, Text: err.Error()}.Append(nil))
 		return request, err
 	}
 	c.describe(request.From, request.Instance, request)
@@ -69,7 +70,7 @@ func (c *Conn) readRequest() (request codec.DialRequest, err error) {
 	return request, nil
 }
 
-func (c *Conn) sendRequest(node string, instance uint64, request codec.DialRequest) error {
+func (c *Conn) sendRequest(node string, instance uint64, request wirefmt.DialRequest) error {
 	c.describe(node, instance, request)
 	c.liveness.wasListed = true
 	if err := c.authenticate(); err != nil {
@@ -84,23 +85,23 @@ func (c *Conn) sendRequest(node string, instance uint64, request codec.DialReque
 	return writeFrame(c.stream, request.Append(nil))
 }
 
-func (c *Conn) readAnswer(request codec.DialRequest) error {
+func (c *Conn) readAnswer(request wirefmt.DialRequest) error {
 	frame, err := readFrame(c.stream)
 	if err != nil {
 		return err
 	}
-	answer, err := codec.ParseDialAnswer(frame)
+	answer, err := wirefmt.ParseDialAnswer(frame)
 	if err != nil {
 		return err
 	}
 	c.proof.token = answer.Token
-	if request.Listener == "" && answer.Status == codec.DialNoListener {
+	if request.Listener == "" && answer.Status == wirefmt.DialNoListener {
 		return nil
 	}
 	return refusal(request, answer)
 }
 
-func (c *Conn) describe(node string, instance uint64, request codec.DialRequest) {
+func (c *Conn) describe(node string, instance uint64, request wirefmt.DialRequest) {
 	c.remote.Node, c.remote.Listener = node, request.Listener
 	c.local = localAddr{c.network.ownAddr(request.Listener), &c.remote}
 	c.group, c.spliced = request.Group, request.Spliced
@@ -119,8 +120,8 @@ func readFrame(r io.Reader) ([]byte, error) {
 		return nil, err
 	}
 	size := int(binary.BigEndian.Uint16(head[:]))
-	if size > codec.MaxDialFrame {
-		return nil, &codec.LimitError{What: "handshake", Size: size, Limit: codec.MaxDialFrame}
+	if size > wirefmt.MaxDialFrame {
+		return nil, &codec.LimitError{What: "handshake", Size: size, Limit: wirefmt.MaxDialFrame}
 	}
 	frame := make([]byte, size)
 	_, err := io.ReadFull(r, frame)

@@ -12,10 +12,10 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley"
-	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/net/underlay"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/netconn"
 	"github.com/parley-mesh/parley/parleytest"
 )
@@ -23,7 +23,7 @@ import (
 // dialBare opens a raw connection to a node's connection service, without starting the handshake.
 func dialBare(t *testing.T, from *parley.Node, to string) net.Conn {
 	member, _ := from.Cluster.Member(to)
-	paths, host := underlay.PathsOf(friend.Of(from.Cluster).Router()), netip.MustParseAddrPort(member.Addr).Addr()
+	paths, host := friend.Of(from.Cluster).Router(), netip.MustParseAddrPort(member.Addr).Addr()
 	conn, err := underlay.DialConnections(t.Context(), paths, to, host, underlay.DialOptions{})
 	must(t, err)
 	return conn
@@ -39,14 +39,14 @@ func tlsOf(id *identity.Identity) *tls.Config {
 // name.
 func dialClaiming(t *testing.T, from *parley.Node, to, claimed string) error {
 	conn := tls.Client(dialBare(t, from, to), tlsOf(from.Cluster.Identity()))
-	request := codec.DialRequest{From: claimed, Instance: from.Cluster.Instance(), Listener: "test"}.Append(nil)
+	request := wirefmt.DialRequest{From: claimed, Instance: from.Cluster.Instance(), Listener: "test"}.Append(nil)
 	conn.Write(append(binary.BigEndian.AppendUint16(nil, uint16(len(request))), request...))
-	frame := make([]byte, 2+codec.MaxDialFrame)
+	frame := make([]byte, 2+wirefmt.MaxDialFrame)
 	n, err := conn.Read(frame)
 	must(t, err)
-	answer, err := codec.ParseDialAnswer(frame[2:n])
+	answer, err := wirefmt.ParseDialAnswer(frame[2:n])
 	must(t, err)
-	if answer.Status != codec.DialAccepted {
+	if answer.Status != wirefmt.DialAccepted {
 		return errors.New(answer.Text)
 	}
 	return nil

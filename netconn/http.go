@@ -10,7 +10,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol"
+	"github.com/parley-mesh/parley/internal/protocol/valid"
 )
 
 // groupMark replaces '@' in the host of a URL, where '@' would end the user name. No node name begins with it.
@@ -121,7 +122,7 @@ func (t *transport) routeOf(req *http.Request) (r route, err error) {
 	if r.target, err = targetOf(req.URL); err != nil {
 		return r, fmt.Errorf("netconn: %w", err)
 	}
-	if !codec.IsGroup(r.target) {
+	if !protocol.IsGroup(r.target) {
 		return r, nil
 	}
 	members, err := t.network.candidates(req.Context(), r.target, t.listener, 1)
@@ -142,7 +143,7 @@ func targetOf(u *url.URL) (string, error) {
 		return "", fmt.Errorf("a URL's host cannot start with '@'; use http://%s%s for that group", groupMark, u.Host)
 	}
 	target := targetOfHost(u.Host)
-	return target, codec.ValidTarget(target)
+	return target, valid.Target(target)
 }
 
 func targetOfHost(host string) string {

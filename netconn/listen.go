@@ -4,8 +4,8 @@ import (
 	"fmt"
 	"net"
 
-	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/protocol/valid"
 )
 
 // Listen returns a listener that any node, including this one, can dial by name. Accepted connections have the
@@ -26,7 +26,7 @@ func (n *Network) listen(name string, answerer answerer) (net.Listener, error) {
 func (n *Network) addListener(name string, answerer answerer) (*listener, error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	err := codec.ValidListener(name)
+	err := valid.Listener(name)
 	switch {
 	case err != nil:
 	case n.refusing:

@@ -15,7 +15,7 @@ import (
 
 	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/cluster"
-	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/auth/pki"
 	"github.com/parley-mesh/parley/internal/storage/fsutil"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/netconn"
@@ -47,22 +47,22 @@ func start(c *parleytest.Cluster, name string) *parley.Node {
 // authority is a test CA. It issues identity directories whose files a test can change.
 type authority struct {
 	t      testing.TB
-	signer *identity.Authority
+	signer *pki.Authority
 	dir    string
 }
 
 func newAuthority(t testing.TB) *authority {
-	signer, err := identity.NewAuthority("test", identity.AuthorityConfig{})
+	signer, err := pki.NewAuthority("test", pki.AuthorityConfig{})
 	must(t, err)
 	return &authority{t, signer, t.TempDir()}
 }
 
 // issue creates or renews a node's identity, and returns a Config that uses it.
-func (a *authority) issue(name string, leaf identity.Leaf) parley.Config {
+func (a *authority) issue(name string, leaf pki.Leaf) parley.Config {
 	dir := filepath.Join(a.dir, name)
 	_, err := a.signer.Issue(dir, name, leaf)
 	must(a.t, err)
-	a.write(name, identity.FileGossipKeys, strings.Repeat("A", 43)+"=")
+	a.write(name, pki.FileGossipKeys, strings.Repeat("A", 43)+"=")
 	return parley.Config{Name: name, Identity: dir}
 }
 
@@ -97,7 +97,7 @@ func (l *loopback) start(name string, gossip cluster.Config) *parley.Node {
 	t := l.t
 	cfg := parley.Config{Name: name}
 	if l.ca != nil {
-		cfg = l.ca.issue(name, identity.Leaf{})
+		cfg = l.ca.issue(name, pki.Leaf{})
 	}
 	cfg.Bind, cfg.Cluster, cfg.Logger = "127.0.0.1:0", gossip, silent
 	if len(l.nodes) > 0 {

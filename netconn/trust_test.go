@@ -14,6 +14,7 @@ import (
 	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/auth/pki"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/netconn"
 	"github.com/parley-mesh/parley/parleytest"
@@ -25,10 +26,10 @@ func withAuthority(t *testing.T, test func(*testing.T, *parleytest.Cluster, *aut
 
 func TestDialRulesRestrictDialers(t *testing.T) {
 	withAuthority(t, func(t *testing.T, c *parleytest.Cluster, ca *authority) {
-		admin := c.Start(ca.issue("alice", identity.Leaf{Tags: map[string]string{"role": "admin"}}))
-		guest := c.Start(ca.issue("guest", identity.Leaf{}))
-		b := c.Start(ca.issue("b", identity.Leaf{}))
-		ca.change(b, identity.FilePolicy, "tag:role=admin dial *\nnode:* dial public*")
+		admin := c.Start(ca.issue("alice", pki.Leaf{Tags: map[string]string{"role": "admin"}}))
+		guest := c.Start(ca.issue("guest", pki.Leaf{}))
+		b := c.Start(ca.issue("b", pki.Leaf{}))
+		ca.change(b, pki.FilePolicy, "tag:role=admin dial *\nnode:* dial public*")
 		serveEcho(t, b, "public")
 		serveEcho(t, b, "secret")
 
@@ -41,7 +42,7 @@ func TestDialRulesRestrictDialers(t *testing.T) {
 		wantRefused(t, guest, "b", "absent", netconn.ErrForbidden)
 		wantRefused(t, guest, "b", "public2", netconn.ErrNoListener, "(it has public)")
 
-		ca.change(b, identity.FilePolicy, "node:* dial public")
+		ca.change(b, pki.FilePolicy, "node:* dial public")
 		within(t, 10*time.Millisecond, func() {
 			wantError(t, readError(far), netconn.ErrForbidden, "alice may not dial test")
 			wantError(t, readError(near), netconn.ErrLost)
@@ -55,17 +56,17 @@ func TestDialRulesRestrictDialers(t *testing.T) {
 
 func TestEnterRulesRestrictGroupMembers(t *testing.T) {
 	withAuthority(t, func(t *testing.T, c *parleytest.Cluster, ca *authority) {
-		a := c.Start(ca.issue("a", identity.Leaf{}))
+		a := c.Start(ca.issue("a", pki.Leaf{}))
 		for _, name := range []string{"api-1", "rogue"} {
-			member := c.Start(ca.issue(name, identity.Leaf{}))
+			member := c.Start(ca.issue(name, pki.Leaf{}))
 			serveEcho(t, member, "echo")
 			must(t, member.Enter("api"))
 		}
 		c.Converge()
-		ca.change(a, identity.FilePolicy, "node:rogue enter api")
+		ca.change(a, pki.FilePolicy, "node:rogue enter api")
 		byGroup, byName := dial(t, a, "@api", "echo"), dial(t, a, "rogue", "echo")
 
-		ca.change(a, identity.FilePolicy, "node:api-* enter api")
+		ca.change(a, pki.FilePolicy, "node:api-* enter api")
 		wantError(t, readError(byGroup), netconn.ErrForbidden, "rogue may not enter @api")
 		wantTransfer(t, byName, byName)
 		wantNames(t, reached(t, a, "@api"), "api-1")
@@ -74,16 +75,16 @@ func TestEnterRulesRestrictGroupMembers(t *testing.T) {
 
 func TestRevocationClosesConnections(t *testing.T) {
 	withAuthority(t, func(t *testing.T, c *parleytest.Cluster, ca *authority) {
-		a, b := c.Start(ca.issue("a", identity.Leaf{})), c.Start(ca.issue("b", identity.Leaf{}))
+		a, b := c.Start(ca.issue("a", pki.Leaf{})), c.Start(ca.issue("b", pki.Leaf{}))
 		dialed, _ := connect(t, a, b)
 		theirs, accepted := connect(t, b, a)
 		io.WriteString(theirs, "never read")
 		serveEcho(t, a, "echo")
 		time.Sleep(100 * time.Millisecond)
 
-		line, err := identity.RevokedLine("b")
+		line, err := pki.RevokedLine("b")
 		must(t, err)
-		ca.change(a, identity.FileRevoked, line)
+		ca.change(a, pki.FileRevoked, line)
 		synctest.Wait()
 		wantError(t, readError(dialed), identity.ErrRevoked)
 		wantError(t, readError(accepted), identity.ErrRevoked)
@@ -93,7 +94,7 @@ func TestRevocationClosesConnections(t *testing.T) {
 
 func TestRenewalKeepsConnectionsAndExpiryClosesThem(t *testing.T) {
 	testwait.Heavy(t)
-	short := identity.Leaf{Lifetime: 5 * time.Minute}
+	short := pki.Leaf{Lifetime: 5 * time.Minute}
 	for _, path := range []string{"direct", "relay", "leaves"} {
 		t.Run(path, func(t *testing.T) {
 			withAuthority(t, func(t *testing.T, c *parleytest.Cluster, ca *authority) {
@@ -128,8 +129,8 @@ func TestRenewalKeepsConnectionsAndExpiryClosesThem(t *testing.T) {
 // connection must still close as the old certificate expires.
 func TestRenewalDoesNotExtendImpostorsConnection(t *testing.T) {
 	withAuthority(t, func(t *testing.T, c *parleytest.Cluster, ca *authority) {
-		a := c.Start(ca.issue("a", identity.Leaf{Lifetime: 5 * time.Minute}))
-		b := c.Start(ca.issue("b", identity.Leaf{}))
+		a := c.Start(ca.issue("a", pki.Leaf{Lifetime: 5 * time.Minute}))
+		b := c.Start(ca.issue("b", pki.Leaf{}))
 		ln := listen(t, b, "test")
 		accept := func() net.Conn {
 			conn, err := ln.Accept()
@@ -140,7 +141,7 @@ func TestRenewalDoesNotExtendImpostorsConnection(t *testing.T) {
 		must(t, dialClaiming(t, a, "b", "a"))
 		forged := accept()
 
-		ca.issue("a", identity.Leaf{})
+		ca.issue("a", pki.Leaf{})
 		must(t, a.Cluster.ReloadIdentity())
 		wantError(t, readError(forged), identity.ErrExpired)
 		time.Sleep(time.Minute)
@@ -150,9 +151,9 @@ func TestRenewalDoesNotExtendImpostorsConnection(t *testing.T) {
 
 func TestOfferRulesRestrictProviders(t *testing.T) {
 	withAuthority(t, func(t *testing.T, c *parleytest.Cluster, ca *authority) {
-		a := c.Start(ca.issue("a", identity.Leaf{}))
-		db := c.Start(ca.issue("db", identity.Leaf{Tags: map[string]string{"role": "db"}}))
-		laptop := c.Start(ca.issue("laptop", identity.Leaf{}))
+		a := c.Start(ca.issue("a", pki.Leaf{}))
+		db := c.Start(ca.issue("db", pki.Leaf{Tags: map[string]string{"role": "db"}}))
+		laptop := c.Start(ca.issue("laptop", pki.Leaf{}))
 		for _, member := range []*parley.Node{a, db, laptop} {
 			serveEcho(t, member, "echo")
 			must(t, member.Enter("api"))
@@ -164,7 +165,7 @@ func TestOfferRulesRestrictProviders(t *testing.T) {
 		uncovered := dial(t, a, "laptop", "ssh")
 
 		const policy = "tag:role=db offer echo\nnode:bank offer payments\n"
-		ca.change(a, identity.FilePolicy, policy)
+		ca.change(a, pki.FilePolicy, policy)
 		wantError(t, readError(byName), netconn.ErrForbidden, "does not let laptop offer echo")
 		wantError(t, readError(byGroup), netconn.ErrForbidden, "does not let laptop offer echo")
 		wantTransfer(t, allowed, allowed)
@@ -186,7 +187,7 @@ func TestOfferRulesRestrictProviders(t *testing.T) {
 			}
 		}
 
-		ca.change(a, identity.FilePolicy, policy+advised)
+		ca.change(a, pki.FilePolicy, policy+advised)
 		wantNames(t, reached(t, a, "@api"), "db", "laptop")
 	})
 }
@@ -195,11 +196,11 @@ func TestOfferRulesRestrictProviders(t *testing.T) {
 // must not block the dial.
 func TestOfferRulesDoNotBlockRenewal(t *testing.T) {
 	withAuthority(t, func(t *testing.T, c *parleytest.Cluster, ca *authority) {
-		a := c.Start(ca.issue("a", identity.Leaf{Lifetime: 2 * time.Minute}))
-		b := c.Start(ca.issue("b", identity.Leaf{}))
-		ca.change(b, identity.FilePolicy, "node:b offer *")
+		a := c.Start(ca.issue("a", pki.Leaf{Lifetime: 2 * time.Minute}))
+		b := c.Start(ca.issue("b", pki.Leaf{}))
+		ca.change(b, pki.FilePolicy, "node:b offer *")
 		near, far := connect(t, a, b)
-		ca.issue("a", identity.Leaf{})
+		ca.issue("a", pki.Leaf{})
 		must(t, a.Cluster.ReloadIdentity())
 		time.Sleep(3 * time.Minute)
 		wantTransfer(t, near, far)
@@ -209,9 +210,9 @@ func TestOfferRulesDoNotBlockRenewal(t *testing.T) {
 func TestListenWarnsOfAReservedName(t *testing.T) {
 	withAuthority(t, func(t *testing.T, c *parleytest.Cluster, ca *authority) {
 		var log logBuffer
-		cfg := ca.issue("laptop", identity.Leaf{})
+		cfg := ca.issue("laptop", pki.Leaf{})
 		cfg.Logger = slog.New(slog.NewTextHandler(&log, nil))
-		ca.write("laptop", identity.FilePolicy, "node:db offer postgres")
+		ca.write("laptop", pki.FilePolicy, "node:db offer postgres")
 		laptop := c.Start(cfg)
 		listen(t, laptop, "ssh")
 		listen(t, laptop, "postgres")

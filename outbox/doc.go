@@ -186,8 +186,8 @@
 // each read. Opening a file verifies its structure, the queued messages and the progress of each stream. If another
 // program replaces, removes or truncates an open file, all further calls fail; see Stats.Disabled.
 //
-// Batches are sent on the reserved topic "$outbox", in the format documented at [codec.Version]. The sequence numbers of
-// a stream have no gaps, because a withdrawn message is sent as an explicit skip. One number per stream is therefore
+// Batches are sent on the reserved topic "$outbox". The sequence numbers of a stream
+// have no gaps, because a withdrawn message is sent as an explicit skip. One number per stream is therefore
 // enough for the receiver to recognize any late duplicate, and a skipped message is guaranteed not to have been handled.
 // For sequence numbers, see Birrell and Nelson, Implementing Remote Procedure Calls, 1984. For committing the progress
 // and the effect in one transaction, see Gray and Reuter, Transaction Processing, 1992.

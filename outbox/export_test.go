@@ -58,3 +58,19 @@ func commitAfter(disk func() error) func(*bbolt.Tx) error {
 		return tx.Commit()
 	}
 }
+
+// OpenAlone and OpenInboxAlone open the files of a node without peers.
+func OpenAlone(dir, name string, cfg Config) (*Outbox, error) {
+	node := newNetwork().node(name)
+	return open(dir, node, node, cfg)
+}
+
+func OpenInboxAlone(dir, name string, h Handler, cfg InboxConfig) (*Inbox, error) {
+	node := newNetwork().node(name)
+	return openInbox(dir, node, node, h, cfg)
+}
+
+// ClusterNode and OpenOn let a test replace what an Outbox sees of its node.
+type ClusterNode = clusterNode
+
+var OpenOn = open

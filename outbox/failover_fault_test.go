@@ -172,7 +172,7 @@ func TestThawedLeaderCannotRepeatAJob(t *testing.T) {
 
 // laggingDirectory reports no Providers. In a large cluster, that list can lag by two seconds.
 type laggingDirectory struct {
-	*cluster.Node
+	outbox.ClusterNode
 	lookupFails bool
 }
 
@@ -184,13 +184,13 @@ func (d laggingDirectory) Lookup(node, service string) (codec.Endpoint, error) {
 	if d.lookupFails {
 		return codec.Endpoint{}, cluster.ErrUnknownNode
 	}
-	return d.Node.Lookup(node, service)
+	return d.ClusterNode.Lookup(node, service)
 }
 
 func TestThawedLeaderCannotRepeatAJobOnANewWorker(t *testing.T) {
 	for _, lookupFails := range []bool{false, true} {
 		onServers(t, func(t *testing.T, s *servers) {
-			s.electWith(func(n *cluster.Node) outbox.Directory { return laggingDirectory{n, lookupFails} })
+			s.electWith(func(n *cluster.Node) outbox.ClusterNode { return laggingDirectory{friend.Of(n), lookupFails} })
 			id := s.store("once", outbox.Options{Once: true})
 			commits, thaw := len(s.log.Appends()), s.log.StallNext()
 			defer thaw()

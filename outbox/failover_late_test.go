@@ -6,8 +6,9 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cluster"
-	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/protocol"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/outbox"
 	"github.com/parley-mesh/parley/outbox/internal/delivery"
 	"github.com/parley-mesh/parley/unicast"
@@ -57,9 +58,9 @@ func (w *manualWorker) closeManyAttempts() {
 	w.t.Helper()
 	header := delivery.SharedHeader{Sender: protocol.SharedSender}
 	for range 4097 {
-		query := codec.OutboxJob{Attempt: outbox.NextAttempt(w.front), Instance: w.node.Instance()}
+		query := wirefmt.OutboxJob{Attempt: outbox.NextAttempt(w.front), Instance: w.node.Instance()}
 		body, _ := query.Append(header.Append(nil))
-		if _, err := w.Node(w.leader()).Mail.RequestReserved(w.t.Context(), "w1", protocol.TopicOutboxResult, body); err != nil {
+		if _, err := friend.Of(w.Node(w.leader()).Mail).RequestReserved(w.t.Context(), "w1", protocol.TopicOutboxResult, body); err != nil {
 			w.t.Fatal(err)
 		}
 	}

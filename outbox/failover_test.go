@@ -44,17 +44,17 @@ func (s *servers) leader() string { return serverNames[s.term%len(serverNames)] 
 // elect opens the outbox on the next server, and leaves the previous one running.
 func (s *servers) elect() {
 	s.t.Helper()
-	s.electWith(func(n *cluster.Node) outbox.Directory { return n })
+	s.electWith(func(n *cluster.Node) outbox.ClusterNode { return friend.Of(n) })
 }
 
-// electWith is elect with a replacement for the server's Directory.
-func (s *servers) electWith(directory func(*cluster.Node) outbox.Directory) {
+// electWith is elect with a replacement for the server's node.
+func (s *servers) electWith(directory func(*cluster.Node) outbox.ClusterNode) {
 	s.t.Helper()
 	s.term++
 	cfg := outbox.Config{Logger: slog.New(slog.NewTextHandler(failOnWrite{s.t}, &slog.HandlerOptions{Level: slog.LevelError}))}
 	s.log.Elect(&cfg)
 	n := s.Node(s.leader())
-	box, err := outbox.Open("", n.Mail, directory(n.Cluster), cfg)
+	box, err := outbox.OpenOn("", friend.Of(n.Mail), directory(n.Cluster), cfg)
 	if err != nil {
 		s.t.Fatal(err)
 	}

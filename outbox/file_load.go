@@ -8,7 +8,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol/valid"
 	"github.com/parley-mesh/parley/outbox/internal/kv"
 	"github.com/parley-mesh/parley/outbox/internal/store"
 )
@@ -96,7 +96,7 @@ func (c *change) loadJobs() {
 // receiver's highest sequence number that has a tombstone, or 0.
 func (c *change) loadQueue(node string, covered uint64) {
 	st, err := decodeState(node, c.tx.Bucket(bucketReceivers).Get([]byte(node)))
-	err = cmp.Or(err, codec.ValidTarget(node))
+	err = cmp.Or(err, valid.Target(node))
 	if err != nil {
 		c.damaged(err)
 		st = c.rebuildState(node, covered)

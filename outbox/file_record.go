@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/outbox/internal/delivery"
 	"github.com/parley-mesh/parley/outbox/internal/kv"
 	"github.com/parley-mesh/parley/outbox/internal/store"
@@ -27,7 +28,7 @@ import (
 type record struct {
 	// stream is the receiver's stream at the time of Put, from which a damaged state can be rebuilt. In a message for a
 	// group, it is the message's unique ID instead.
-	stream  codec.OutboxStream
+	stream  wirefmt.OutboxStream
 	put     time.Time     // system time, for display only
 	ttl     time.Duration // 0 means no limit
 	expires instant       // 0 means never
@@ -100,7 +101,7 @@ func addRecordChecksum(id ID, value []byte) []byte {
 }
 
 func (r *record) encode(id ID) []byte {
-	b := make([]byte, store.HeaderSize, recordHeader+len(r.topic)+len(r.key)+1+jobFields+2+len(r.origin)+r.headers.Size()+len(r.body))
+	b := make([]byte, store.HeaderSize, recordHeader+len(r.topic)+len(r.key)+1+jobFields+2+len(r.origin)+wirefmt.HeadersSize(r.headers)+len(r.body))
 	b = append(b, r.stream[:]...)
 	b = store.Append64(b, uint64(r.put.UnixMilli()), uint64(r.ttl.Milliseconds()), uint64(r.expires))
 	b = append(b, byte(len(r.topic)), byte(len(r.key))|store.BitIf(r.extended(), recordExtended))
@@ -115,7 +116,7 @@ func (r *record) encode(id ID) []byte {
 		if r.origin != "" {
 			b = delivery.AppendText(b, r.origin)
 		}
-		b = r.headers.Append(b)
+		b = wirefmt.AppendHeaders(b, r.headers)
 	}
 	return addRecordChecksum(id, append(b, r.body...))
 }
@@ -129,7 +130,7 @@ func decodeRecord(id ID, value []byte) (record, error) {
 		return record{}, err
 	}
 	r := record{
-		stream:  codec.OutboxStream(b),
+		stream:  wirefmt.OutboxStream(b),
 		put:     time.UnixMilli(int64(binary.BigEndian.Uint64(b[16:]))),
 		ttl:     time.Duration(binary.BigEndian.Uint64(b[24:])) * time.Millisecond,
 		expires: instant(binary.BigEndian.Uint64(b[32:])),
@@ -170,7 +171,7 @@ func (r *record) cutExtension(format int) (err error) {
 			return errors.New("it has no origin")
 		}
 	}
-	r.headers, r.body, err = codec.CutHeaders(b)
+	r.headers, r.body, err = wirefmt.CutHeaders(b)
 	return err
 }
 
@@ -242,8 +243,8 @@ func recordsInFile(tx kv.Tx, node string, first []byte) iter.Seq[stored] {
 	}
 }
 
-func (r *record) item(now instant) codec.OutboxItem {
-	it := codec.OutboxItem{Put: r.put, Topic: r.topic, Key: r.key, Body: r.body, Headers: r.headers}
+func (r *record) item(now instant) wirefmt.OutboxItem {
+	it := wirefmt.OutboxItem{Put: r.put, Topic: r.topic, Key: r.key, Body: r.body, Headers: r.headers}
 	if r.expires > 0 {
 		it.TTL = max(r.expires.sub(now), time.Millisecond)
 	}
@@ -251,7 +252,7 @@ func (r *record) item(now instant) codec.OutboxItem {
 }
 
 // itemWithAttempt is like item, but adds the attempt number and the size limit of the result.
-func (r *record) itemWithAttempt(now instant, earlierStarts uint32, maxResult int) codec.OutboxItem {
+func (r *record) itemWithAttempt(now instant, earlierStarts uint32, maxResult int) wirefmt.OutboxItem {
 	it := r.item(now)
 	it.Attempt = earlierStarts + 1
 	if r.result {

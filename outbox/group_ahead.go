@@ -68,12 +68,12 @@ func (c *change) assignAhead(id ID, message *record, size int) {
 }
 
 func (o *Outbox) favoriteFor(key groupTopic) *favorite {
-	member, room := o.groups.Favorite(feedConfig(key.group, key.topic, func(func() []wiring.Claim) {}))
+	member, room := o.mail.Favorite(feedConfig(key.group, key.topic, func(func() []wiring.Claim) {}))
 	to, err := o.assignmentTo(member)
 	if room <= 0 || err != nil || o.delivering.Err() != nil {
 		return new(favorite)
 	}
-	deadline := time.Now().Add(unsentTime + 2*o.groups.RoundTrip(member))
+	deadline := time.Now().Add(unsentTime + 2*o.mail.RoundTrip(member))
 
 	o.mu.Lock()
 	defer o.mu.Unlock()

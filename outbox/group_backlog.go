@@ -199,7 +199,7 @@ func (p *pool) openFeedLocked(b *backlog) {
 	s := new(openFeed)
 	cfg := feedConfig(p.q.node, b.topicState.topic, func(take func() []wiring.Claim) { p.pull(b, s, take) })
 	cfg.Avoid, cfg.NotAhead = p.avoidedByLocked(b), b.key.crashSensitive
-	s.feed = p.o.groups.Feed(cfg)
+	s.feed = p.o.mail.Feed(cfg)
 	b.supply = s
 	p.feeds++
 }

@@ -121,7 +121,7 @@ func (j *outgoing) send(writes *netflush.Batch) {
 		j.notSent(err)
 		return
 	}
-	if err := wiring.CheckHeadersFor(j.o.versions, j.at.member, j.at.headers); err != nil {
+	if err := wiring.CheckHeadersFor(j.o.cluster, j.at.member, j.at.headers); err != nil {
 		j.claim.Release()
 		j.rejected(err) // not a permanent error, so the job waits for a member that accepts it
 		return
@@ -163,8 +163,8 @@ func (o *Outbox) nextAttempt() uint64 {
 // instanceOf returns the instance ID of a member, or 0 if it is unknown. Workers reject a shared job that is assigned
 // to another instance, so a shared outbox does not rely on o.online, which can be two seconds behind.
 func (o *Outbox) instanceOf(member string) uint64 {
-	if o.isShared() && o.resolver != nil {
-		if at, err := o.resolver.Lookup(member, messengerService); err == nil {
+	if o.isShared() {
+		if at, err := o.cluster.Lookup(member, messengerService); err == nil {
 			return at.Instance
 		}
 	}

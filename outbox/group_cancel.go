@@ -5,15 +5,16 @@ import (
 	"errors"
 	"time"
 
-	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/limit/timeout"
+	"github.com/parley-mesh/parley/internal/protocol"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/outbox/internal/delivery"
 	"github.com/parley-mesh/parley/outbox/internal/kv"
 	"github.com/parley-mesh/parley/unicast"
 )
 
 func attemptAt(tx kv.Tx, s stored) *attempt {
-	if !codec.IsGroup(s.Node) {
+	if !protocol.IsGroup(s.Node) {
 		return nil
 	}
 	a := readAssignment(tx, s.ID)
@@ -50,7 +51,7 @@ const (
 func (o *Outbox) cancelJob(ctx context.Context, at *attempt) cancelOutcome {
 	cancelled := make(chan cancelOutcome, 1)
 	o.mu.Lock()
-	inBackground := !o.closed && o.groups != nil && o.delivering.Err() == nil
+	inBackground := !o.closed && o.delivering.Err() == nil
 	if inBackground {
 		o.tasks.Go(func() {
 			cancelled <- o.repeatCancel(at)
@@ -67,14 +68,14 @@ func (o *Outbox) cancelJob(ctx context.Context, at *attempt) cancelOutcome {
 	select {
 	case outcome := <-cancelled:
 		return outcome
-	case <-time.After(2 * o.groups.answerTime(at.member)):
+	case <-time.After(2 * o.answerTime(at.member)):
 	case <-ctx.Done():
 	}
 	return notCancelled
 }
 
-func (at *attempt) cancellation() codec.OutboxRun {
-	return codec.OutboxRun{ID: at.query.ID, Seq: at.query.Seq, Cancel: true}
+func (at *attempt) cancellation() wirefmt.OutboxRun {
+	return wirefmt.OutboxRun{ID: at.query.ID, Seq: at.query.Seq, Cancel: true}
 }
 
 // repeatCancel retries a cancellation until it is certain that no handler is running or will start for the attempt.
@@ -88,14 +89,14 @@ func (o *Outbox) repeatCancel(at *attempt) cancelOutcome {
 		if err == nil && answer.Seq == at.query.Seq {
 			return handlerStopped
 		}
-		cannotCancel := errors.Is(err, unicast.ErrNoListener) // the member's inbox is closed, or has a custom Mailbox
+		cannotCancel := errors.Is(err, unicast.ErrNoListener) // the member's inbox is closed
 		if err == nil || cannotCancel {
 			// The job may still be in transit or waiting for a slot. A query prevents such an attempt from starting.
-			result, err := o.queryResult(ctx, o.groups.answerTime(at.member), at)
-			if err == nil && result.State == codec.AttemptNotBegun {
+			result, err := o.queryResult(ctx, o.answerTime(at.member), at)
+			if err == nil && result.State == wirefmt.AttemptNotBegun {
 				return neverStarts
 			}
-			if cannotCancel || err == nil && result.State != codec.AttemptPending {
+			if cannotCancel || err == nil && result.State != wirefmt.AttemptPending {
 				return notCancelled
 			}
 		}

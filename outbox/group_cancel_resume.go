@@ -1,14 +1,14 @@
 package outbox
 
 import (
-	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/outbox/internal/delivery"
 	"github.com/parley-mesh/parley/outbox/internal/kv"
 	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
 // bucketCancellations lists the removed jobs of a replicated outbox whose handlers may still be running, so that the next
-// leader can cancel them. It maps an attempt's number to member-length:2 member codec.OutboxJob.
+// leader can cancel them. It maps an attempt's number to member-length:2 member wirefmt.OutboxJob.
 var bucketCancellations = []byte("cancellations")
 
 // rememberCancellation commits a cancellation together with the removal of its job. at may be nil.
@@ -32,13 +32,13 @@ func (o *Outbox) forgetCancellation(at *attempt) {
 }
 
 func (o *Outbox) resumeCancellations() {
-	if !o.isReplicated() || o.groups == nil {
+	if !o.isReplicated() {
 		return
 	}
 	_ = o.view(func(tx kv.Tx) error { // fails only if this leader is already deposed
 		for _, value := range tx.Bucket(bucketCancellations).Pairs(nil) {
 			member, rest, _ := delivery.CutText(value)
-			query, err := codec.ParseOutboxJob(rest)
+			query, err := wirefmt.ParseOutboxJob(rest)
 			if err != nil {
 				continue
 			}

@@ -4,8 +4,9 @@ import (
 	"slices"
 	"time"
 
-	"github.com/parley-mesh/parley/codec"
 	counts "github.com/parley-mesh/parley/internal/monitor/backlog"
+	"github.com/parley-mesh/parley/internal/protocol"
+	"github.com/parley-mesh/parley/internal/protocol/valid"
 	"github.com/parley-mesh/parley/outbox/internal/delivery"
 	"github.com/parley-mesh/parley/outbox/internal/kv"
 )
@@ -36,7 +37,7 @@ func (o *Outbox) groupCounts() (groups []counts.Group) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	for name, n := range o.countsLocked() {
-		if !codec.IsGroup(name) || codec.ValidGroup(name) != nil { // a damaged key can contain any name
+		if !protocol.IsGroup(name) || valid.Group(name) != nil { // a damaged key can contain any name
 			continue
 		}
 		g := counts.Group{Name: name, Waiting: n.Waiting - n.Running, Delayed: n.Delayed, Running: n.Running, Dead: n.Dead}

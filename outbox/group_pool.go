@@ -7,9 +7,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
-	"github.com/parley-mesh/parley/internal/wiring"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/outbox/internal/delivery"
 	"github.com/parley-mesh/parley/outbox/internal/kv"
 	"github.com/parley-mesh/parley/outbox/internal/store"
@@ -20,24 +19,15 @@ const (
 	scanPage = 1024 // records read in one transaction
 )
 
-// groups holds the optional Sender and Directory methods that group delivery requires.
-type groups struct {
-	groupSender
-	wiring.GroupWatcher
-}
-
-func (g *groups) members(group string) []string {
-	if g == nil {
-		return nil
-	}
-	names, _ := g.GroupMembers(group) // on error, names holds the members fetched so far, if any
+func (o *Outbox) members(group string) []string {
+	names, _ := o.cluster.GroupMembers(group) // on error, names holds the members fetched so far, if any
 	return names
 }
 
 // answerTime returns the timeout for a request that member should answer immediately. It includes three round trips
 // for a new connection.
-func (g *groups) answerTime(member string) time.Duration {
-	return delivery.AskTime + 4*g.RoundTrip(member)
+func (o *Outbox) answerTime(member string) time.Duration {
+	return delivery.AskTime + 4*o.mail.RoundTrip(member)
 }
 
 // A pool schedules the messages of one group. It scans the queue into backlogs by topic, so that a busy or missing
@@ -74,7 +64,7 @@ func (o *Outbox) deliverToGroup(q *queue) {
 	o.mu.Lock()
 	q.pool = p
 	o.mu.Unlock()
-	changed := o.groups.GroupsChanged()
+	changed := o.cluster.GroupsChanged()
 	members := p.updateMembers(nil)
 	var review <-chan time.Time
 	for o.shouldContinue(q) {
@@ -91,7 +81,7 @@ func (o *Outbox) deliverToGroup(q *queue) {
 			review = nil
 			p.unassignOverdue()
 		case <-changed:
-			changed = o.groups.GroupsChanged()
+			changed = o.cluster.GroupsChanged()
 			members = p.updateMembers(members)
 		case <-q.wake:
 		case <-retry:
@@ -114,7 +104,7 @@ func (p *pool) end() {
 }
 
 func (p *pool) updateMembers(known []string) []string {
-	members := p.o.groups.members(p.q.node)
+	members := p.o.members(p.q.node)
 	p.o.mu.Lock()
 	defer p.o.mu.Unlock()
 	p.members = members
@@ -207,7 +197,7 @@ func (p *pool) addLocked(seq uint64, r *record, size int, a assignment) {
 		t := p.newTaskLocked(m, p.topicStateLocked(topicKey{r.topic, false}))
 		t.at, t.since, t.resumed = newAttempt(m.seq, r, a), time.Now(), true
 		t.endIsolation = t.beginIsolationLocked(a.member)
-		t.conclude(codec.OutboxResult{State: codec.AttemptPending})
+		t.conclude(wirefmt.OutboxResult{State: wirefmt.AttemptPending})
 	case known == nil && a.retryAt != 0 && a.retryAt > p.o.clock.now(): // a previous leader started the backoff
 		p.backOffLocked(p.retryOfLocked(m, r.topic), a.retryAt.sub(p.o.clock.now()))
 	case a.text != "": // the message has had an attempt

@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley"
-	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/auth/pki"
 	"github.com/parley-mesh/parley/outbox"
 	"github.com/parley-mesh/parley/parleytest"
 	"github.com/parley-mesh/parley/unicast"
@@ -66,7 +66,7 @@ func TestTopicsInBackoffDoNotBlockOthers(t *testing.T) {
 func TestGroupDeadLettersWhatThePolicyRejects(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := &farm{Cluster: parleytest.New(t), t: t, dir: t.TempDir()}
-		ca, err := identity.NewAuthority("test", identity.AuthorityConfig{})
+		ca, err := pki.NewAuthority("test", pki.AuthorityConfig{})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -80,10 +80,10 @@ func TestGroupDeadLettersWhatThePolicyRejects(t *testing.T) {
 				}
 				return nil, nil
 			})
-			_, err := ca.Issue(cfg.Identity, name, identity.Leaf{})
+			_, err := ca.Issue(cfg.Identity, name, pki.Leaf{})
 			if err := errors.Join(err,
-				os.WriteFile(filepath.Join(cfg.Identity, identity.FileGossipKeys), []byte(strings.Repeat("A", 43)+"=\n"), 0o600),
-				os.WriteFile(filepath.Join(cfg.Identity, identity.FilePolicy), []byte(policy), 0o600),
+				os.WriteFile(filepath.Join(cfg.Identity, pki.FileGossipKeys), []byte(strings.Repeat("A", 43)+"=\n"), 0o600),
+				os.WriteFile(filepath.Join(cfg.Identity, pki.FilePolicy), []byte(policy), 0o600),
 			); err != nil {
 				t.Fatal(err)
 			}

@@ -8,9 +8,9 @@ import (
 	"sync"
 	"time"
 
-	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/protocol"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/outbox/internal/delivery"
 	"github.com/parley-mesh/parley/unicast"
 )
@@ -27,7 +27,7 @@ func (t *task) sleep(d time.Duration) {
 
 // awaitResult queries the member until it reports a result or has been unresponsive for Config.FailOver. The result
 // is still pending only if the pool has stopped or the message was removed.
-func (t *task) awaitResult() codec.OutboxResult {
+func (t *task) awaitResult() wirefmt.OutboxResult {
 	defer t.setProblem("")
 	backoff := noReplyBackoff
 	var since time.Time // time of the first unanswered query; an earlier suspend of this process does not count
@@ -43,7 +43,7 @@ func (t *task) awaitResult() codec.OutboxResult {
 			since = time.Time{}
 			t.sleep(backoff.Next())
 		case t.o.isRejectedServer(err) && t.canLeaveRejectingMember():
-			return codec.OutboxResult{State: codec.AttemptLost, Text: "it rejects the request for the result: " + rejectionOf(err)}
+			return wirefmt.OutboxResult{State: wirefmt.AttemptLost, Text: "it rejects the request for the result: " + rejectionOf(err)}
 		case t.o.isRejectedServer(err):
 			since = time.Time{}
 			t.setProblem(t.describeRejectedQuery(err))
@@ -52,26 +52,26 @@ func (t *task) awaitResult() codec.OutboxResult {
 			t.o.count(&t.o.stats.Unanswered, 1)
 			since = cmp.Or(since, time.Now())
 			if time.Since(since) >= t.o.cfg.FailOver && t.canGiveUp() {
-				return codec.OutboxResult{State: codec.AttemptLost, Text: fmt.Sprintf("no response for %v", time.Since(since).Round(time.Second))}
+				return wirefmt.OutboxResult{State: wirefmt.AttemptLost, Text: fmt.Sprintf("no response for %v", time.Since(since).Round(time.Second))}
 			}
 			t.setProblem(fmt.Sprintf("%s has the job but is not responding; waiting at least %v for it to return", t.at.member, t.o.cfg.FailOver))
 			t.sleep(backoff.Next())
-		case result.State == codec.AttemptPending:
+		case result.State == wirefmt.AttemptPending:
 			since, backoff = time.Time{}, noReplyBackoff
 			t.sleep(noReplyBackoff.Min)
-		case result.State == codec.AttemptNotBegun && result.Most > 0 && int64(t.at.size) > int64(result.Most):
+		case result.State == wirefmt.AttemptNotBegun && result.Most > 0 && int64(t.at.size) > int64(result.Most):
 			t.at.rejected = true
-			return codec.OutboxResult{State: codec.AttemptFailed, Text: fmt.Sprintf("%d bytes exceed its size limit", t.at.size)}
+			return wirefmt.OutboxResult{State: wirefmt.AttemptFailed, Text: fmt.Sprintf("%d bytes exceed its size limit", t.at.size)}
 		default:
 			return result
 		}
 	}
-	return codec.OutboxResult{State: codec.AttemptPending}
+	return wirefmt.OutboxResult{State: wirefmt.AttemptPending}
 }
 
 // query calls queryResult, and keeps waiting as long as the link to the member makes progress. On a slow link the
 // reply may be large or queued behind others, and an abandoned reply would still use the bandwidth.
-func (t *task) query() (codec.OutboxResult, error) {
+func (t *task) query() (wirefmt.OutboxResult, error) {
 	const longest = 24 * time.Hour // overrides the Messenger's default timeout
 	ctx, cancel := context.WithCancel(t.ctx)
 	var watchdog sync.WaitGroup
@@ -80,7 +80,7 @@ func (t *task) query() (codec.OutboxResult, error) {
 	watchdog.Go(func() {
 		defer cancel()
 		for await.Sleep(ctx, delivery.AttemptTimeout) {
-			if time.Since(t.o.groups.LastProgress(t.at.member)) > t.o.groups.answerTime(t.at.member) {
+			if time.Since(t.o.mail.LastProgress(t.at.member)) > t.o.answerTime(t.at.member) {
 				return
 			}
 		}
@@ -90,7 +90,7 @@ func (t *task) query() (codec.OutboxResult, error) {
 
 // fetchStartTime asks the member when its handler started, which is unknown after the Outbox is reopened.
 func (t *task) fetchStartTime() {
-	answer, err := t.o.askRun(t.ctx, t.o.groups.answerTime(t.at.member), t.at.member, codec.OutboxRun{ID: t.at.query.ID})
+	answer, err := t.o.askRun(t.ctx, t.o.answerTime(t.at.member), t.at.member, wirefmt.OutboxRun{ID: t.at.query.ID})
 	t.resumed = err != nil && !errors.Is(err, unicast.ErrNoListener)
 	if err == nil && answer.Seq != 0 {
 		t.setSince(time.Now().Add(-answer.Elapsed))
@@ -99,17 +99,17 @@ func (t *task) fetchStartTime() {
 
 // queryResult asks the member for the result of an attempt. The member delays its reply while the handler runs. If
 // the attempt has not started, the query prevents it from ever starting.
-func (o *Outbox) queryResult(ctx context.Context, limit time.Duration, at *attempt) (codec.OutboxResult, error) {
+func (o *Outbox) queryResult(ctx context.Context, limit time.Duration, at *attempt) (wirefmt.OutboxResult, error) {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	body, err := at.query.Append(o.requestHeader(""))
 	if err == nil {
-		body, err = o.sender.RequestReserved(ctx, at.member, protocol.TopicOutboxResult, body)
+		body, err = o.mail.RequestReserved(ctx, at.member, protocol.TopicOutboxResult, body)
 	}
 	if err != nil {
-		return codec.OutboxResult{}, err
+		return wirefmt.OutboxResult{}, err
 	}
-	return codec.ParseOutboxResult(body)
+	return wirefmt.ParseOutboxResult(body)
 }
 
 // canGiveUp reports whether to abandon the attempt at an unresponsive member. If no other member is visible, the task

@@ -6,15 +6,15 @@ import (
 	"slices"
 	"time"
 
-	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 )
 
 // This file writes the result of an attempt to disk.
 
 // record commits the result of the attempt, and then ends the task. If the message needs another attempt, next
 // determines when. record does not block.
-func (t *task) record(result codec.OutboxResult, next nextStep) {
+func (t *task) record(result wirefmt.OutboxResult, next nextStep) {
 	r := &recording{task: t, result: result, ifAgain: next}
 	t.next = noAttempt
 	r.op = op{patience: t.patienceFor(result), apply: r.store, then: r.committed}
@@ -27,11 +27,11 @@ func (t *task) record(result codec.OutboxResult, next nextStep) {
 
 // patienceFor lets the removal of a quick job wait for the commit that stores or assigns the next one. The member's
 // receipt keeps the job from running again in the meantime.
-func (t *task) patienceFor(result codec.OutboxResult) patience {
+func (t *task) patienceFor(result wirefmt.OutboxResult) patience {
 	o := t.o
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	wasQuick := result.State == codec.AttemptHandled && time.Since(t.since) < maxRideDelay
+	wasQuick := result.State == wirefmt.AttemptHandled && time.Since(t.since) < maxRideDelay
 	// Other jobs may need the space or the task, or wait for a success to end their backoff.
 	isAwaited := 8*(o.used+o.deadSize+o.reserved) > o.cfg.MaxBytes || 2*t.tasks > o.cfg.maxTasks || len(t.retries) > 0
 	if t.patience == canWait && wasQuick && !isAwaited {
@@ -44,7 +44,7 @@ func (t *task) patienceFor(result codec.OutboxResult) patience {
 type recording struct {
 	*task
 	op      op
-	result  codec.OutboxResult
+	result  wirefmt.OutboxResult
 	ifAgain nextStep
 
 	// These fields are set by store.
@@ -68,8 +68,8 @@ func (r *recording) store(c *change) error {
 	}
 	c.then(func() {
 		r.since, r.crashSensitive, r.crashes = time.Time{}, crashSensitive, crashes
-		r.handled = r.result.State == codec.AttemptHandled
-		if r.result.State != codec.AttemptNotBegun {
+		r.handled = r.result.State == wirefmt.AttemptHandled
+		if r.result.State != wirefmt.AttemptNotBegun {
 			r.progressedLocked(r.topicState.topic)
 		}
 	})
@@ -99,11 +99,11 @@ func (r *recording) finishAttempt() {
 	// The member commits piggybacked acknowledgments only if it handles the job. Otherwise they are resent with a
 	// later job.
 	switch result.State {
-	case codec.AttemptHandled:
+	case wirefmt.AttemptHandled:
 		at.acks = [][16]byte{at.query.ID}
-	case codec.AttemptFailed, codec.AttemptLost:
+	case wirefmt.AttemptFailed, wirefmt.AttemptLost:
 		log, what := o.quiet.Warn, "a delivery attempt to a group member failed"
-		if result.Note == codec.NoteStopped {
+		if result.Note == wirefmt.NoteStopped {
 			log, what = o.quiet.Info, "a shutdown interrupted a job"
 		}
 		log(what, slog.String("id", ID{r.q.node, at.query.Seq}.String()),

@@ -13,10 +13,18 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"time"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/limit/budget"
+	"github.com/parley-mesh/parley/internal/monitor/failing"
 	"github.com/parley-mesh/parley/internal/protocol"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
+	"github.com/parley-mesh/parley/internal/wiring"
+	"github.com/parley-mesh/parley/outbox/internal/delivery"
+	"github.com/parley-mesh/parley/test/tools/fakenode"
+	"github.com/parley-mesh/parley/unicast"
 )
 
 // A network is an in-memory cluster whose nodes see every change immediately.
@@ -48,11 +56,13 @@ func newNetwork() *network {
 }
 
 type fakeNode struct {
+	fakenode.Base
+	plainMailbox
 	network *network
 	name    string
 }
 
-func (w *network) node(name string) fakeNode { return fakeNode{w, name} }
+func (w *network) node(name string) fakeNode { return fakeNode{network: w, name: name} }
 
 // appear adds the node to the directory as a new instance.
 func (r fakeNode) appear() {
@@ -144,6 +154,69 @@ func (r fakeNode) RequestReserved(ctx context.Context, node, topic string, body 
 	return answer, err
 }
 
+func (fakeNode) Instance() uint64 { return 1 }
+
+func (r fakeNode) Lookup(node, _ string) (codec.Endpoint, error) {
+	r.network.mu.Lock()
+	defer r.network.mu.Unlock()
+	return r.network.nodes[node], nil
+}
+
+func (r fakeNode) Pipeline(_ context.Context, node, _ string) (wiring.Pipeline, error) {
+	return &serialPipeline{mail: r, node: node}, nil
+}
+
+// plainMailbox has the methods of a Messenger that the fake network does not need, because it has no groups.
+type plainMailbox struct{}
+
+func (plainMailbox) Feed(wiring.FeedConfig) wiring.Feed                      { return idleFeed{} }
+func (plainMailbox) Favorite(wiring.FeedConfig) (string, int)                { return "", 0 }
+func (plainMailbox) ReserveSlots(string, unicast.Limiter, wiring.JobStarter) {}
+func (plainMailbox) Slots(_, _ string) *unicast.Slots                        { return nil }
+func (plainMailbox) Linger(wiring.Lingerer)                                  {}
+func (plainMailbox) RoundTrip(string) time.Duration                          { return 0 }
+func (plainMailbox) LastProgress(string) time.Time                           { return time.Time{} }
+func (plainMailbox) MaxReserved() int                                        { return wirefmt.MaxBody }
+func (plainMailbox) Budget() *budget.Budget                                  { return budget.New(64 * batchBytes) }
+func (plainMailbox) NoteForbidden(_, _, _ string)                            {}
+func (plainMailbox) Failing() *failing.Table                                 { return nil }
+
+// An idleFeed never finds a member.
+type idleFeed struct{}
+
+func (idleFeed) Offer(_, _ int) int { return 0 }
+func (idleFeed) Why() error         { return errors.New("the fake network has no groups") }
+func (idleFeed) Close()             {}
+
+// A serialPipeline sends one batch at a time. Calls of the methods that it omits panic.
+type serialPipeline struct {
+	wiring.Pipeline
+	mail messenger
+	node string
+
+	answer []byte
+	err    error
+}
+
+func (*serialPipeline) AwaitLink(context.Context, int) {}
+func (*serialPipeline) HasRoom() bool                  { return false }
+func (*serialPipeline) BatchSize() int                 { return batchBytes }
+func (*serialPipeline) Close()                         {}
+func (p *serialPipeline) Receive() ([]byte, error)     { return p.answer, p.err }
+
+func (p *serialPipeline) Send(ctx context.Context, body []byte) error {
+	ctx, cancel := context.WithTimeout(ctx, delivery.AttemptTimeout)
+	defer cancel()
+	p.answer, p.err = p.mail.RequestReserved(ctx, p.node, protocol.TopicOutbox, body)
+	return nil
+}
+
+func (*serialPipeline) Ready() <-chan struct{} {
+	ready := make(chan struct{})
+	close(ready)
+	return ready
+}
+
 var silent = slog.New(slog.NewTextHandler(io.Discard, nil))
 
 func (r fakeNode) open(t testing.TB, dir string, cfg Config) *Outbox {
@@ -151,7 +224,7 @@ func (r fakeNode) open(t testing.TB, dir string, cfg Config) *Outbox {
 	if cfg.Logger == nil {
 		cfg.Logger = silent
 	}
-	o, err := Open(dir, r, r, cfg)
+	o, err := open(dir, r, r, cfg)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -169,7 +242,7 @@ func (r fakeNode) inbox(t testing.TB, dir string, h HandlerFunc) *Inbox {
 	if dir == "" {
 		dir, cfg.noSync = t.TempDir(), true
 	}
-	b, err := OpenInbox(dir, r, r, h, cfg)
+	b, err := openInbox(dir, r, r, h, cfg)
 	if err != nil {
 		t.Fatal(err)
 	}

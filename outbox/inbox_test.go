@@ -15,12 +15,11 @@ import (
 	"testing"
 	"time"
 
-	"go.etcd.io/bbolt"
-
-	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/outbox/internal/inbox"
 	"github.com/parley-mesh/parley/outbox/internal/store"
+	"go.etcd.io/bbolt"
 )
 
 // A Tx sees its own writes, those of earlier messages in the same commit, and committed data. A handler error rolls
@@ -178,7 +177,7 @@ func TestHandleTimeout(t *testing.T) {
 	w := newNetwork()
 	o := w.node("node1").open(t, t.TempDir(), Config{MaxAttempts: 1})
 	node2 := w.node("node2")
-	b, err := OpenInbox("", node2, node2, HandlerFunc(func(ctx context.Context, _ *Tx, _ Message) error {
+	b, err := openInbox("", node2, node2, HandlerFunc(func(ctx context.Context, _ *Tx, _ Message) error {
 		<-ctx.Done()
 		return context.Cause(ctx)
 	}), InboxConfig{HandleTimeout: time.Millisecond, Logger: silent})
@@ -199,7 +198,7 @@ func TestSecondInboxIsRejected(t *testing.T) {
 	w := newNetwork()
 	node2 := w.node("node2")
 	b := node2.inbox(t, "", journal)
-	if _, err := OpenInbox("", node2, node2, HandlerFunc(journal), InboxConfig{Logger: silent}); err == nil {
+	if _, err := openInbox("", node2, node2, HandlerFunc(journal), InboxConfig{Logger: silent}); err == nil {
 		t.Error("a second OpenInbox succeeded")
 	}
 	o := w.node("node1").open(t, t.TempDir(), Config{})
@@ -364,13 +363,13 @@ func TestDamagedInbox(t *testing.T) {
 		t.Fatal(err)
 	}
 	node := newNetwork().node("node2")
-	if _, err := OpenInbox(dir, node, node, HandlerFunc(journal), InboxConfig{Logger: silent}); !errors.As(err, new(*DamagedError)) {
+	if _, err := openInbox(dir, node, node, HandlerFunc(journal), InboxConfig{Logger: silent}); !errors.As(err, new(*DamagedError)) {
 		t.Error(err)
 	}
 	if err := os.Rename(filepath.Join(dir, inbox.FileName), filepath.Join(dir, fileName)); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := Open(dir, node, node, Config{Logger: silent}); !errors.As(err, new(*DamagedError)) {
+	if _, err := open(dir, node, node, Config{Logger: silent}); !errors.As(err, new(*DamagedError)) {
 		t.Error(err)
 	}
 }
@@ -421,14 +420,14 @@ func TestForbiddenSender(t *testing.T) {
 	o := w.node("node1").open(t, t.TempDir(), Config{MaxAttempts: 2, MaxBackoff: time.Millisecond})
 	node2 := w.node("node2")
 	var log bytes.Buffer
-	b, err := OpenInbox(t.TempDir(), node2, node2, HandlerFunc(journal), InboxConfig{noSync: true, Logger: slog.New(slog.NewTextHandler(&log, nil))})
+	b, err := openInbox(t.TempDir(), node2, node2, HandlerFunc(journal), InboxConfig{noSync: true, Logger: slog.New(slog.NewTextHandler(&log, nil))})
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer b.Close()
-	items := make([]codec.OutboxItem, codec.MaxOutboxItems)
+	items := make([]wirefmt.OutboxItem, wirefmt.MaxOutboxItems)
 	for i := range items {
-		items[i] = codec.OutboxItem{Skip: 1, Reason: codec.SkipLost}
+		items[i] = wirefmt.OutboxItem{Skip: 1, Reason: wirefmt.SkipLost}
 	}
 	for range 10 {
 		if _, err := sendBatch(t, b, "mallory", newStream(), items...); err != nil {
@@ -460,18 +459,18 @@ func TestForbiddenSender(t *testing.T) {
 }
 
 // sendBatch delivers items to b as the outbox of node from would. The first item has number 1.
-func sendBatch(t *testing.T, b *Inbox, from string, stream codec.OutboxStream, items ...codec.OutboxItem) (codec.OutboxReply, error) {
+func sendBatch(t *testing.T, b *Inbox, from string, stream wirefmt.OutboxStream, items ...wirefmt.OutboxItem) (wirefmt.OutboxReply, error) {
 	t.Helper()
-	batch := codec.OutboxBatch{Stream: stream, First: 1, Items: items}
+	batch := wirefmt.OutboxBatch{Stream: stream, First: 1, Items: items}
 	body, err := batch.Append(nil)
 	if err != nil {
 		t.Fatal(err)
 	}
 	answer, err := b.impl.Accept(t.Context(), from, body)
 	if err != nil {
-		return codec.OutboxReply{}, err
+		return wirefmt.OutboxReply{}, err
 	}
-	reply, err := codec.ParseOutboxReply(answer)
+	reply, err := wirefmt.ParseOutboxReply(answer)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -480,11 +479,11 @@ func sendBatch(t *testing.T, b *Inbox, from string, stream codec.OutboxStream, i
 
 func TestOpenInboxChecksItsArguments(t *testing.T) {
 	node2 := newNetwork().node("node2")
-	if _, err := OpenInbox("", node2, node2, nil, InboxConfig{}); err == nil {
+	if _, err := openInbox("", node2, node2, nil, InboxConfig{}); err == nil {
 		t.Error("OpenInbox accepted a nil handler")
 	}
 	for _, cfg := range []InboxConfig{{MaxWaiting: -1}} {
-		if _, err := OpenInbox("", node2, node2, HandlerFunc(journal), cfg); err == nil {
+		if _, err := openInbox("", node2, node2, HandlerFunc(journal), cfg); err == nil {
 			t.Errorf("%+v is accepted", cfg)
 		}
 	}
@@ -503,7 +502,7 @@ func TestDamagedInboxValueHasPublicErrorTypes(t *testing.T) {
 	if err := errors.Join(err, s.Close()); err != nil {
 		t.Fatal(err)
 	}
-	_, err = OpenInbox(dir, node, node, HandlerFunc(journal), InboxConfig{Logger: silent})
+	_, err = openInbox(dir, node, node, HandlerFunc(journal), InboxConfig{Logger: silent})
 	damage, ok := errors.AsType[*DamagedError](err)
 	if !ok || *damage != (DamagedError{"number of the inbox", "it has 3 bytes"}) || !errors.As(err, new(*StoreError)) {
 		t.Errorf("got %v, want a DamagedError for the inbox number and a StoreError", err)
@@ -513,7 +512,7 @@ func TestDamagedInboxValueHasPublicErrorTypes(t *testing.T) {
 func TestTemporaryInboxAcknowledgesNoWrites(t *testing.T) {
 	w := newNetwork()
 	node2 := w.node("node2")
-	b, err := OpenInbox("", node2, node2, HandlerFunc(func(_ context.Context, tx *Tx, m Message) error {
+	b, err := openInbox("", node2, node2, HandlerFunc(func(_ context.Context, tx *Tx, m Message) error {
 		if tx.Get("b", m.Body) == nil && string(m.Body) == "write" {
 			_ = tx.Put("b", m.Body, nil)
 		}

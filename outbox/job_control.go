@@ -6,9 +6,9 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/protocol"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 )
 
 // Remove deletes a queued message, a delayed message or a dead letter, and releases its idempotency key. The
@@ -28,7 +28,7 @@ import (
 func (o *Outbox) Remove(ctx context.Context, id ID) (Entry, error) {
 	var e Entry
 	var runsAt string
-	var cancel codec.OutboxRun
+	var cancel wirefmt.OutboxRun
 	var job *attempt
 	var wasLost bool
 	var mayBeForgotten func() bool
@@ -123,7 +123,7 @@ func (o *Outbox) retry(ctx context.Context, id ID, uniqueID bool) (ID, error) {
 }
 
 func (c *change) retryQueued(seqID ID) {
-	if codec.IsGroup(seqID.Node) {
+	if protocol.IsGroup(seqID.Node) {
 		c.resetFailures(seqID)
 		return
 	}

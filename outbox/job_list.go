@@ -10,7 +10,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/outbox/internal/kv"
 )
 
@@ -82,7 +82,7 @@ func (o *Outbox) entry(tx kv.Tx, s stored) Entry {
 		e.Text = err.Error()
 		return e
 	}
-	if codec.IsGroup(id.Node) {
+	if protocol.IsGroup(id.Node) {
 		o.describeAttempt(&e, id, readAssignment(tx, id))
 		return e
 	}

@@ -5,7 +5,8 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/outbox/internal/kv"
 	"github.com/parley-mesh/parley/outbox/internal/store"
 )
@@ -114,7 +115,7 @@ func (c *change) countResult(key, value []byte, sign int64) {
 	c.shares.add(kind, string(nodeOfKey(key)), size)
 }
 
-func outputsCost(outputs ...codec.OutboxOutput) (size int64) {
+func outputsCost(outputs ...wirefmt.OutboxOutput) (size int64) {
 	for _, out := range outputs {
 		size += store.Cost(len(out.Body))
 	}
@@ -123,7 +124,7 @@ func outputsCost(outputs ...codec.OutboxOutput) (size int64) {
 
 const whyNoOutput = "the receiver sent no result: it had no space to store it, or this outbox was restored from a backup"
 
-func (c *change) delivered(s stored, output *codec.OutboxOutput) {
+func (c *change) delivered(s stored, output *wirefmt.OutboxOutput) {
 	c.unindexJob(s.ID, s.value)
 	c.count(&c.o.stats.Delivered, 1)
 	id := s.jobID()
@@ -239,7 +240,7 @@ func inferJob(tx kv.Tx, id ID) (Job, error) {
 	if st.tracedFrom == 0 || id.Seq < st.tracedFrom || id.Seq >= st.next || isUnused(tx, id) {
 		return Job{}, ErrNotFound
 	}
-	if !codec.IsGroup(id.Node) && id.Seq > st.acked { // never acknowledged, so it was lost to damage
+	if !protocol.IsGroup(id.Node) && id.Seq > st.acked { // never acknowledged, so it was lost to damage
 		return Job{}, ErrNotFound
 	}
 	return Job{ID: id, MaybeHandled: true, State: JobDone}, nil

@@ -17,10 +17,12 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley"
-	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/friend"
+	"github.com/parley-mesh/parley/internal/monitor/status"
+	"github.com/parley-mesh/parley/internal/protocol"
+	"github.com/parley-mesh/parley/internal/protocol/valid"
 	"github.com/parley-mesh/parley/outbox"
 	"github.com/parley-mesh/parley/parleytest"
-	"github.com/parley-mesh/parley/status"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -154,7 +156,7 @@ func TestLargestJobFitsWithAllOptions(t *testing.T) {
 	toNodeAndGroup(t, func(t *testing.T, f *farm, to string) {
 		f.repeater(0)
 		text := strings.Repeat("x", 1<<20-2)
-		f.wantResult(f.put(to, strings.Repeat("t", codec.MaxTopic), "1 "+text, outbox.Options{Result: true, Key: strings.Repeat("k", codec.MaxKey)}), text)
+		f.wantResult(f.put(to, strings.Repeat("t", valid.MaxTopic), "1 "+text, outbox.Options{Result: true, Key: strings.Repeat("k", valid.MaxKey)}), text)
 	})
 }
 
@@ -240,7 +242,7 @@ func TestNotNowForDelaysJob(t *testing.T) {
 		if j := f.wantState(id, outbox.JobDelayed); !strings.Contains(j.Text, "quota") {
 			t.Errorf("got %+v, want a Text that mentions the quota", j)
 		}
-		if codec.IsGroup(to) {
+		if protocol.IsGroup(to) {
 			f.wantState(next, outbox.JobDone)
 			f.Kill("front")
 			f.startFront()
@@ -266,7 +268,7 @@ func TestNotNowForDelaysJob(t *testing.T) {
 		id = f.put(to, "job", "retried", withResult)
 		time.Sleep(time.Second)
 		oldest, _ := f.front.Oldest()
-		report, _ := f.Node("front").Status.Report(t.Context(), status.Query{})
+		report, _ := friend.Of(f.Node("front")).Status().Report(t.Context(), status.Query{})
 		if queues := report.Waiting; !oldest.IsZero() || len(queues) > 0 && queues[0].Stuck {
 			t.Errorf("a delay that blocks nothing is reported as a fault since %v: %+v", oldest, queues)
 		}

@@ -7,19 +7,19 @@ import (
 	"log/slog"
 	"slices"
 
-	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/outbox/internal/delivery"
 	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
 type answer struct {
-	codec.OutboxReply
-	stream codec.OutboxStream
+	wirefmt.OutboxReply
+	stream wirefmt.OutboxStream
 	last   uint64 // sequence number of the batch's last item
 	probe  bool
 }
 
-func (a *answer) isComplete() bool { return a.Verdict == codec.OutboxTaken && a.Last >= a.last }
+func (a *answer) isComplete() bool { return a.Verdict == wirefmt.OutboxTaken && a.Last >= a.last }
 
 // attemptsNever is a bit in state.attempts that records that the handler returned ErrNever. It puts the count
 // above any attempt limit.
@@ -38,7 +38,7 @@ func (c *change) applyReply(q *queue, a *answer) error {
 		return nil // the reply was truncated to fit, and an earlier one acknowledged more
 	case reply.Last < st.acked:
 		return c.fellBehind(q, st, reply)
-	case reply.Verdict == codec.OutboxGap:
+	case reply.Verdict == wirefmt.OutboxGap:
 		return fmt.Errorf("%w: it reports a gap after %d, but was sent the messages after %d", errInvalidReply, reply.Last, st.acked)
 	}
 	for _, out := range reply.Outputs {
@@ -52,13 +52,13 @@ func (c *change) applyReply(q *queue, a *answer) error {
 	hasFailed := c.noteUnfinished(ID{q.node, reply.Last + 1}, reply)
 	if hasFailed && reply.Last+1 <= a.last {
 		c.noteFailure(ID{q.node, reply.Last + 1}, reply.Text)
-		if reply.Note == codec.NoteNever {
+		if reply.Note == wirefmt.NoteNever {
 			st.attempts |= attemptsNever
 		}
 	}
 	c.then(func() {
 		q.rewound, q.peerLostState = false, false
-		if reply.Verdict == codec.OutboxTaken {
+		if reply.Verdict == wirefmt.OutboxTaken {
 			q.problem = ""
 		}
 	})
@@ -78,7 +78,7 @@ func (c *change) noteFailure(id ID, text string) {
 	c.count(&c.o.stats.Failures, 1)
 }
 
-func (c *change) dequeueUpTo(node string, st *state, reply *codec.OutboxReply) {
+func (c *change) dequeueUpTo(node string, st *state, reply *wirefmt.OutboxReply) {
 	var all []stored
 	for s := range records(c.tx, node, store.SeqKey(st.acked+1)) {
 		if s.Seq == 0 || s.Seq > reply.Last {
@@ -87,7 +87,7 @@ func (c *change) dequeueUpTo(node string, st *state, reply *codec.OutboxReply) {
 		all = append(all, s)
 	}
 	for _, s := range all {
-		if slices.ContainsFunc(reply.Skipped, func(r codec.OutboxRange) bool { return r.From <= s.Seq && s.Seq <= r.To }) {
+		if slices.ContainsFunc(reply.Skipped, func(r wirefmt.OutboxRange) bool { return r.From <= s.Seq && s.Seq <= r.To }) {
 			c.deadLetterSkipped(s, st, int64(reply.Most))
 		} else {
 			c.delivered(s, outputOf(reply, s.Seq))
@@ -99,8 +99,8 @@ func (c *change) dequeueUpTo(node string, st *state, reply *codec.OutboxReply) {
 	}
 }
 
-func outputOf(reply *codec.OutboxReply, seq uint64) *codec.OutboxOutput {
-	i, found := slices.BinarySearchFunc(reply.Outputs, seq, func(out codec.OutboxOutput, seq uint64) int { return cmp.Compare(out.Seq, seq) })
+func outputOf(reply *wirefmt.OutboxReply, seq uint64) *wirefmt.OutboxOutput {
+	i, found := slices.BinarySearchFunc(reply.Outputs, seq, func(out wirefmt.OutboxOutput, seq uint64) int { return cmp.Compare(out.Seq, seq) })
 	if !found {
 		return nil
 	}
@@ -139,9 +139,9 @@ func (c *change) deadLetterSkipped(s stored, st *state, peerLimit int64) {
 
 // fellBehind handles a receiver whose watermark is below what it has already acknowledged. The next batch tells it to
 // skip the difference.
-func (c *change) fellBehind(q *queue, st *state, reply *codec.OutboxReply) error {
+func (c *change) fellBehind(q *queue, st *state, reply *wirefmt.OutboxReply) error {
 	if q.rewound && q.rewindTo == reply.Last {
-		if reply.Verdict != codec.OutboxGap {
+		if reply.Verdict != wirefmt.OutboxGap {
 			return nil // the receiver committed before it reached the skip, which the next batch repeats
 		}
 		return fmt.Errorf("%w: it has seen up to %d, but was told to skip later messages", errInvalidReply, reply.Last)

@@ -5,8 +5,8 @@ import (
 	"errors"
 	"time"
 
-	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/protocol"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/outbox/internal/delivery"
 	"github.com/parley-mesh/parley/outbox/internal/kv"
 	"github.com/parley-mesh/parley/unicast"
@@ -36,14 +36,14 @@ func (o *Outbox) deliver(q *queue) {
 		switch {
 		case err != nil:
 			why = err.Error()
-		case reply.Verdict == codec.OutboxFailed && int64(st.attempts) < o.peek(ID{q.node, st.failed}).attemptLimit(o.cfg.nodeAttempts):
+		case reply.Verdict == wirefmt.OutboxFailed && int64(st.attempts) < o.peek(ID{q.node, st.failed}).attemptLimit(o.cfg.nodeAttempts):
 			noReply.Reset()
 			backoff = o.cfg.backoffAfter(st.attempts)
-		case reply.Verdict == codec.OutboxNotNow && reply.Pause > 0:
+		case reply.Verdict == wirefmt.OutboxNotNow && reply.Pause > 0:
 			noReply.Reset()
 			o.pauseHead(q, reply.Last+1, clampDelay(reply.Pause), why)
 			continue
-		case reply.Verdict == codec.OutboxNotNow:
+		case reply.Verdict == wirefmt.OutboxNotNow:
 			noReply.Reset()
 			backoff = &notNow
 			o.warnIfStalled(q, &stalled, why)
@@ -52,7 +52,7 @@ func (o *Outbox) deliver(q *queue) {
 		default: // a reply without progress, for example when a stream restarts
 			why = ""
 		}
-		noListener := reply.Note == codec.NoteNoListener || errors.Is(err, unicast.ErrNoListener)
+		noListener := reply.Note == wirefmt.NoteNoListener || errors.Is(err, unicast.ErrNoListener)
 		if o.waitFor(q, backoff.Next(), why, noListener) {
 			noReply.Reset()
 			notNow.Reset()
@@ -128,21 +128,21 @@ type running struct {
 	since time.Time // zero while the handler waits for a slot
 }
 
-func (o *Outbox) askRun(ctx context.Context, limit time.Duration, node string, asked codec.OutboxRun) (codec.OutboxRun, error) {
+func (o *Outbox) askRun(ctx context.Context, limit time.Duration, node string, asked wirefmt.OutboxRun) (wirefmt.OutboxRun, error) {
 	ctx, cancel := context.WithTimeout(ctx, o.timeFor(node, limit))
 	defer cancel()
-	answer, err := o.sender.RequestReserved(ctx, node, protocol.TopicOutboxRun, asked.Append(o.requestHeader("")))
+	answer, err := o.mail.RequestReserved(ctx, node, protocol.TopicOutboxRun, asked.Append(o.requestHeader("")))
 	if err != nil {
-		return codec.OutboxRun{}, err
+		return wirefmt.OutboxRun{}, err
 	}
-	return codec.ParseOutboxRun(answer)
+	return wirefmt.ParseOutboxRun(answer)
 }
 
 // awaitHandler long-polls the receiver while its handler runs for a message of q, and reports whether one was
 // running. No batch is kept in memory during the wait.
 func (o *Outbox) awaitHandler(q *queue) (ran bool) {
-	defer o.setRunning(q, codec.OutboxRun{})
-	asked := codec.OutboxRun{ID: o.stateOf(q).stream}
+	defer o.setRunning(q, wirefmt.OutboxRun{})
+	asked := wirefmt.OutboxRun{ID: o.stateOf(q).stream}
 	var cancelled uint64
 	for {
 		answer, err := o.askRun(o.delivering, delivery.AttemptTimeout, q.node, asked)
@@ -163,7 +163,7 @@ func (o *Outbox) awaitHandler(q *queue) (ran bool) {
 	}
 }
 
-func (o *Outbox) setRunning(q *queue, answer codec.OutboxRun) {
+func (o *Outbox) setRunning(q *queue, answer wirefmt.OutboxRun) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	switch {
@@ -188,9 +188,9 @@ func (o *Outbox) removed(id ID) (gone bool) {
 
 // whereRunning returns the node on which a handler may be running for s, and the request that cancels that handler.
 // node is "" if there is none.
-func (o *Outbox) whereRunning(tx kv.Tx, s stored) (node string, cancel codec.OutboxRun) {
-	cancel = codec.OutboxRun{Seq: s.Seq, Cancel: true}
-	if codec.IsGroup(s.Node) {
+func (o *Outbox) whereRunning(tx kv.Tx, s stored) (node string, cancel wirefmt.OutboxRun) {
+	cancel = wirefmt.OutboxRun{Seq: s.Seq, Cancel: true}
+	if protocol.IsGroup(s.Node) {
 		return "", cancel // cancelJob handles group messages
 	}
 	var oldest uint64
@@ -213,7 +213,7 @@ func (o *Outbox) whereRunning(tx kv.Tx, s stored) (node string, cancel codec.Out
 	return s.Node, cancel
 }
 
-func (o *Outbox) cancelRun(ctx context.Context, node string, cancel codec.OutboxRun) bool {
+func (o *Outbox) cancelRun(ctx context.Context, node string, cancel wirefmt.OutboxRun) bool {
 	answer, err := o.askRun(ctx, delivery.AskTime, node, cancel)
 	return err == nil && answer.Seq == cancel.Seq
 }

@@ -78,7 +78,7 @@ func TestMessageThatAwaitsAnUpgradeReportsReason(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newNetwork()
 		sender := w.node("node1")
-		o, err := Open(t.TempDir(), sender, outdatedPeers{sender}, Config{noSync: true, Logger: silent})
+		o, err := open(t.TempDir(), sender, outdatedPeers{sender}, Config{noSync: true, Logger: silent})
 		if err != nil {
 			t.Fatal(err)
 		}

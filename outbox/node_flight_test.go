@@ -335,37 +335,3 @@ func TestKillsAmongStreamedBatchesLoseAndRepeatNoEffect(t *testing.T) {
 		p.flush(count)
 	})
 }
-
-// wrapped is a custom Sender that counts its calls to a Messenger.
-type wrapped struct {
-	*unicast.Messenger
-	calls atomic.Int64
-}
-
-func (w *wrapped) RequestReserved(ctx context.Context, node, topic string, body []byte) ([]byte, error) {
-	w.calls.Add(1)
-	return w.Messenger.RequestReserved(ctx, node, topic, body)
-}
-
-func TestCustomSenderGetsAllBatchesWithEnoughTime(t *testing.T) {
-	testwait.Heavy(t)
-	onPair(t, func(t *testing.T, p *pair) {
-		n := p.Start(parley.Config{Name: "own", Logger: slog.New(slog.DiscardHandler)})
-		sender := &wrapped{Messenger: n.Mail}
-		cfg := outbox.Config{Logger: slog.New(slog.DiscardHandler)}
-		outbox.WithoutSync(&cfg, new(outbox.InboxConfig))
-		out, err := outbox.Open(t.TempDir(), sender, n.Cluster, cfg)
-		if err != nil {
-			t.Fatal(err)
-		}
-		defer out.Close()
-		p.out = out
-		p.start("b")
-		p.SetLink("own", "b", lowBandwidthLink)
-		p.put(2, 1<<20) // each takes over 40 s to transmit
-		p.flush(2)
-		if calls, batches := sender.calls.Load(), out.Stats().Batches; calls != int64(batches) || calls > 6 {
-			t.Errorf("%d calls for %d batches, want equal numbers of at most 6", calls, batches)
-		}
-	})
-}

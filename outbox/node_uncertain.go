@@ -3,7 +3,7 @@ package outbox
 import (
 	"errors"
 
-	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/outbox/internal/delivery"
 	"github.com/parley-mesh/parley/unicast"
 )
@@ -28,9 +28,9 @@ func (c *change) addFreeStarts(id ID, n uint32) {
 }
 
 // noteUnfinished records why the receiver has not handled the message id, and reports whether that is a failure.
-func (c *change) noteUnfinished(id ID, reply *codec.OutboxReply) (hasFailed bool) {
-	hasFailed = reply.Verdict == codec.OutboxFailed
-	wasStopped := reply.Note == codec.NoteStopped
+func (c *change) noteUnfinished(id ID, reply *wirefmt.OutboxReply) (hasFailed bool) {
+	hasFailed = reply.Verdict == wirefmt.OutboxFailed
+	wasStopped := reply.Note == wirefmt.NoteStopped
 	if wasStopped || hasFailed && delivery.IsUnreported(reply.Text) {
 		c.markPossiblyHandled(id)
 	}

@@ -4,7 +4,6 @@ import (
 	"context"
 	"crypto/rand"
 	"fmt"
-	"iter"
 	"log/slog"
 	"strconv"
 	"strings"
@@ -12,34 +11,16 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/limit/ratelog"
+	"github.com/parley-mesh/parley/internal/protocol/valid"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/outbox/internal/store"
+	"github.com/parley-mesh/parley/unicast"
 )
-
-// Sender is the transport over which an Outbox sends batches. *unicast.Messenger implements it, and can have
-// several batches in flight.
-//
-// Any other implementation is given one batch at a time per receiver, with a context timeout of 30 s that
-// doubles each time it is exceeded.
-type Sender interface {
-	// RequestReserved sends body and returns the reply. After an error, the peer may have received the body,
-	// unless the error is a *codec.LimitError for the body's size. In that case, later batches stay within the
-	// reported limit.
-	RequestReserved(ctx context.Context, node, topic string, body []byte) ([]byte, error)
-}
-
-// Directory reports which receivers are alive. *cluster.Node implements it.
-type Directory interface {
-	// Name returns the name of this node.
-	Name() string
-
-	// Providers yields the endpoints of service, keyed by node name. It yields immediately and after each
-	// change, until ctx is done.
-	Providers(ctx context.Context, service string) iter.Seq[map[string]codec.Endpoint]
-}
 
 // ID identifies a message in an Outbox.
 type ID struct {
@@ -55,7 +36,7 @@ func ParseID(s string) (ID, error) {
 	slash := strings.LastIndexByte(s, '/') // a tag value in the receiver may also contain slashes
 	node, number := s[:max(slash, 0)], s[slash+1:]
 	seq, err := strconv.ParseUint(number, 10, 64)
-	if err != nil || seq == 0 || codec.ValidTarget(node) != nil {
+	if err != nil || seq == 0 || valid.Target(node) != nil {
 		return ID{}, fmt.Errorf("outbox: %q is not a message ID; want NODE/NUMBER, such as node2/17", s)
 	}
 	return ID{Node: node, Seq: seq}, nil
@@ -65,8 +46,8 @@ func ParseID(s string) (ID, error) {
 // [Outbox.Close] when done. Its methods are safe for concurrent use and honor the cancellation of their
 // contexts.
 type Outbox struct {
-	sender Sender
-	deps
+	mail    messenger
+	cluster clusterNode
 	storage
 	name  string
 	dir   string
@@ -155,13 +136,17 @@ const fileName = "outbox.db"
 // Errors:
 //   - an invalid Config
 //   - *StoreError wrapping ErrInUse, ErrOtherNode, a system error, or a *DamagedError if nothing is readable
-func Open(dir string, s Sender, d Directory, cfg Config) (*Outbox, error) {
+func Open(dir string, mail *unicast.Messenger, node *cluster.Node, cfg Config) (*Outbox, error) {
+	return open(dir, friend.Of(mail), friend.Of(node), cfg)
+}
+
+func open(dir string, mail messenger, node clusterNode, cfg Config) (*Outbox, error) {
 	cfg, err := cfg.withDefaults()
 	if err != nil {
 		return nil, err
 	}
 	o := &Outbox{
-		sender: s, deps: resolveDeps(s, d), name: d.Name(), dir: dir, cfg: cfg,
+		mail: mail, cluster: node, name: node.Name(), dir: dir, cfg: cfg,
 		wake:        make(chan struct{}, 1),
 		swept:       make(chan struct{}, 1),
 		rescheduled: make(chan struct{}, 1),
@@ -175,15 +160,18 @@ func Open(dir string, s Sender, d Directory, cfg Config) (*Outbox, error) {
 	friend.Own(&o.outboxFriend).o = o
 	o.log = cfg.Logger.With(slog.String("node", o.name), slog.String("service", "outbox"))
 	o.quiet = ratelog.New(o.log)
-	o.ownLimit.Store(codec.MaxBody)
-	o.memory.open(o.mail)
+	o.ownLimit.Store(wirefmt.MaxBody)
+	o.memory.account = mail.Budget().Shared(0)
 	if err := o.openStorage(dir); err != nil {
 		return nil, fmt.Errorf("outbox: open: %w", err)
 	}
 	o.ctx, o.cancel = context.WithCancelCause(context.Background())
 	o.delivering, o.stopDelivery = context.WithCancel(o.ctx)
+	if cfg.wired().NoDelivery {
+		o.stopDelivery()
+	}
 	o.tasks.Go(o.commitLoop)
-	o.tasks.Go(func() { o.watchReceivers(d) })
+	o.tasks.Go(o.watchReceivers)
 	o.tasks.Go(o.sweep)
 	o.tasks.Go(o.schedule)
 	o.resumeCancellations()
@@ -191,7 +179,7 @@ func Open(dir string, s Sender, d Directory, cfg Config) (*Outbox, error) {
 }
 
 // StopDelivery cancels in-flight deliveries and prevents new ones. Put continues to store messages, which are
-// delivered when the directory is next opened. Call StopDelivery before draining the Sender, which would
+// delivered when the directory is next opened. Call StopDelivery before draining the Messenger, which would
 // otherwise wait for slow receivers.
 func (o *Outbox) StopDelivery() { o.stopDelivery() }
 
@@ -213,7 +201,7 @@ func (o *Outbox) Close() (err error) {
 	return err
 }
 
-func newStream() (s codec.OutboxStream) {
+func newStream() (s wirefmt.OutboxStream) {
 	rand.Read(s[:])
 	return s
 }

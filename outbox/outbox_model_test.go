@@ -15,11 +15,11 @@ import (
 	"testing"
 	"time"
 
-	"pgregory.net/rapid"
-
 	"github.com/parley-mesh/parley/internal/testutil/property"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
+	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/outbox/internal/store"
+	"pgregory.net/rapid"
 )
 
 // TestMachine is a state-machine test that compares an Outbox and an Inbox with a list. Despite losses, duplicates,
@@ -173,6 +173,10 @@ func (s crashableNode) RequestReserved(ctx context.Context, node, topic string, 
 	return s.fakeNode.RequestReserved(ctx, node, topic, body)
 }
 
+func (s crashableNode) Pipeline(_ context.Context, node, _ string) (wiring.Pipeline, error) {
+	return &serialPipeline{mail: s, node: node}, nil
+}
+
 // Reserve drops the replies that complete after a crash.
 func (s crashableNode) Reserve(topic string, fn func(context.Context, string, []byte) ([]byte, error)) error {
 	if fn == nil {
@@ -192,7 +196,7 @@ func (m *machine) openOut() {
 	m.outAlive.Store(true)
 	node := m.network.node("node1")
 	var err error
-	m.out, err = Open(m.outDir, crashableNode{node, m.outAlive}, node,
+	m.out, err = open(m.outDir, crashableNode{node, m.outAlive}, node,
 		Config{MaxMessage: 1 << 10, KeepResults: 1000 * time.Hour,
 			MaxAttempts: 1000, MaxBackoff: time.Millisecond, Logger: silent, noSync: true})
 	if err != nil {
@@ -205,7 +209,7 @@ func (m *machine) openIn() {
 	m.inAlive = new(atomic.Bool)
 	m.inAlive.Store(true)
 	var err error
-	m.in, err = OpenInbox(m.inDir, crashableNode{node, m.inAlive}, node, HandlerFunc(func(ctx context.Context, tx *Tx, msg Message) error {
+	m.in, err = openInbox(m.inDir, crashableNode{node, m.inAlive}, node, HandlerFunc(func(ctx context.Context, tx *Tx, msg Message) error {
 		result := fmt.Appendf(nil, "%900d", m.runs.Add(1)) // large, so that few fit in one reply
 		tx.SetResult(result)
 		err := errors.Join(journal(ctx, tx, msg), tx.Put("results", msg.Body, result))

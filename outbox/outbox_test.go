@@ -13,11 +13,11 @@ import (
 	"testing/synctest"
 	"time"
 
-	"go.etcd.io/bbolt"
-
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/outbox/internal/store"
+	"go.etcd.io/bbolt"
 )
 
 // Messages for a node that has never joined survive a restart of the sender and arrive in order.
@@ -651,19 +651,19 @@ func TestDirectoryIsOwned(t *testing.T) {
 		w, dir := newNetwork(), t.TempDir()
 		o := w.node("node1").open(t, dir, Config{})
 		b := w.node("node1").inbox(t, dir, journal) // an Inbox may share the directory
-		if _, err := Open(dir, w.node("node1"), w.node("node1"), Config{Logger: silent}); !errors.Is(err, ErrInUse) {
+		if _, err := open(dir, w.node("node1"), w.node("node1"), Config{Logger: silent}); !errors.Is(err, ErrInUse) {
 			t.Errorf("second Open = %v, want ErrInUse", err)
 		}
 		o.Close()
 		b.Close()
-		if _, err := Open(dir, w.node("node9"), w.node("node9"), Config{Logger: silent}); !errors.Is(err, ErrOtherNode) {
+		if _, err := open(dir, w.node("node9"), w.node("node9"), Config{Logger: silent}); !errors.Is(err, ErrOtherNode) {
 			t.Errorf("Open by another node = %v, want ErrOtherNode", err)
 		}
-		if _, err := OpenInbox(dir, w.node("node9"), w.node("node9"), HandlerFunc(journal), InboxConfig{Logger: silent}); !errors.Is(err, ErrOtherNode) {
+		if _, err := openInbox(dir, w.node("node9"), w.node("node9"), HandlerFunc(journal), InboxConfig{Logger: silent}); !errors.Is(err, ErrOtherNode) {
 			t.Errorf("OpenInbox by another node = %v, want ErrOtherNode", err)
 		}
-		for _, cfg := range []Config{{MaxMessage: -1}, {MaxMessage: codec.MaxBody}, {MaxBytes: -1}, {MaxResultBytes: -1}, {MaxAttempts: -1}, {MaxBackoff: -1}} {
-			if _, err := Open(dir, w.node("node1"), w.node("node1"), cfg); err == nil {
+		for _, cfg := range []Config{{MaxMessage: -1}, {MaxMessage: wirefmt.MaxBody}, {MaxBytes: -1}, {MaxResultBytes: -1}, {MaxAttempts: -1}, {MaxBackoff: -1}} {
+			if _, err := open(dir, w.node("node1"), w.node("node1"), cfg); err == nil {
 				t.Errorf("%+v is accepted", cfg)
 			}
 		}

@@ -9,6 +9,8 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/protocol"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/outbox/internal/kv"
 	"github.com/parley-mesh/parley/outbox/internal/store"
 )
@@ -56,7 +58,7 @@ func newQueue(node string, st state) *queue {
 func (o *Outbox) reachableLocked(node string) bool {
 	_, online := o.online[node]
 	isWatching := o.online != nil // Open has finished
-	return (online || isWatching && codec.IsGroup(node) && o.groups != nil) && o.delivering.Err() == nil
+	return (online || isWatching && protocol.IsGroup(node)) && o.delivering.Err() == nil
 }
 
 // o.mu is held.
@@ -73,19 +75,19 @@ func (o *Outbox) kickLocked(node string) {
 		return
 	}
 	deliver := o.deliver
-	if codec.IsGroup(node) {
+	if protocol.IsGroup(node) {
 		deliver = o.deliverToGroup
 	}
 	q.running = true
 	o.tasks.Go(func() { deliver(q) }) // exits when the queue is empty, the receiver is gone or the Outbox closes
 }
 
-// trackLocked keeps a receiver in the Directory while it has queued messages. A leaf might otherwise never learn of
+// trackLocked keeps a receiver in the member list while it has queued messages. A leaf might otherwise never learn of
 // another leaf. o.mu is held.
 func (o *Outbox) trackLocked(node string, isAwaited bool) {
 	switch release := o.tracked[node]; {
 	case isAwaited && release == nil:
-		o.tracked[node] = o.deps.tracker.Track(node)
+		o.tracked[node] = o.cluster.Track(node)
 	case !isAwaited && release != nil:
 		release()
 		delete(o.tracked, node)
@@ -104,8 +106,8 @@ func (o *Outbox) shouldContinue(q *queue) bool {
 	return true
 }
 
-func (o *Outbox) watchReceivers(d Directory) {
-	for set := range d.Providers(o.ctx, messengerService) {
+func (o *Outbox) watchReceivers() {
+	for set := range o.cluster.Providers(o.ctx, messengerService) {
 		o.mu.Lock()
 		before := o.online
 		o.online = maps.Collect(maps.All(set))
@@ -166,7 +168,7 @@ func (o *Outbox) warnIfStalled(q *queue, s *stall, why string) {
 
 // state is the persistent part of a queue: its sequence numbers, its size, and the failures of its first message.
 type state struct {
-	stream   codec.OutboxStream
+	stream   wirefmt.OutboxStream
 	inbox    [16]byte // ID of the receiver's inbox; zero before its first reply
 	next     uint64   // sequence number of the next message, starting at 1
 	acked    uint64   // the outcome of every message up to this number is known
@@ -212,7 +214,7 @@ func decodeState(node string, value []byte) (state, error) {
 	}
 	number := func(i int) uint64 { return binary.BigEndian.Uint64(b[32+8*i:]) }
 	return state{
-		stream: codec.OutboxStream(b), inbox: [16]byte(b[16:]),
+		stream: wirefmt.OutboxStream(b), inbox: [16]byte(b[16:]),
 		next: number(0), acked: number(1), offered: number(2), count: number(3), bytes: number(4), failed: number(5),
 		tracedFrom: number(6),
 		attempts:   binary.BigEndian.Uint32(b[32+7*8:]),

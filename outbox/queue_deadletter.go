@@ -9,7 +9,7 @@ import (
 	"log/slog"
 	"time"
 
-	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/outbox/internal/kv"
 	"github.com/parley-mesh/parley/outbox/internal/store"
 )
@@ -108,7 +108,7 @@ func (c *change) makeDeadLetter(s stored, reason Reason, text string) {
 }
 
 func (c *change) failuresOf(seqID ID) uint32 {
-	if st := c.state(seqID.Node); st != nil && !codec.IsGroup(seqID.Node) {
+	if st := c.state(seqID.Node); st != nil && !protocol.IsGroup(seqID.Node) {
 		return st.failuresOf(seqID.Seq) &^ attemptsNever
 	}
 	return readAssignment(c.tx, seqID).failures
@@ -161,7 +161,7 @@ func (c *change) dequeue(s stored) {
 		store.Must(&store.DamagedError{What: "queue of receiver " + s.Node, Text: "its keys are out of order"})
 	}
 	c.resize(st, -1, -store.Cost(len(s.value)))
-	if codec.IsGroup(s.Node) {
+	if protocol.IsGroup(s.Node) {
 		c.dropAssignment(s.ID)
 		c.then(func() { c.o.noteGoneLocked(s.ID) })
 	} else {

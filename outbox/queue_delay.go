@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol/valid"
 	"github.com/parley-mesh/parley/outbox/internal/kv"
 )
 
@@ -176,7 +176,7 @@ func (c *change) loadDelayed() {
 	for _, s := range damaged {
 		_, err := s.decode()
 		c.undelay(s, 0)
-		if codec.ValidTarget(s.Node) != nil || s.Seq == 0 { // the dead letter needs an ID that a user can type
+		if valid.Target(s.Node) != nil || s.Seq == 0 { // the dead letter needs an ID that a user can type
 			s.ID = ID{"damaged", firstJobID}
 		}
 		c.damagedDelayed(s, err)

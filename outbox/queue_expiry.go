@@ -6,8 +6,8 @@ import (
 	"log/slog"
 	"time"
 
-	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
@@ -133,7 +133,7 @@ func (c *change) expire() error {
 func (c *change) expireOne(at instant, s stored) {
 	r, err := s.decode()
 	switch st := c.state(s.Node); {
-	case codec.IsGroup(s.Node):
+	case protocol.IsGroup(s.Node):
 		c.expireUnassigned(s.ID)
 	case err != nil:
 		c.damagedRecord(s, err)

@@ -8,8 +8,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/outbox/internal/kv"
 )
 
@@ -32,8 +32,8 @@ func (o *Outbox) Receivers() []Receiver {
 	o.hurry()
 	all := o.queueStates()
 	for i, r := range all {
-		if codec.IsGroup(r.Node) {
-			all[i].Present = len(o.groups.members(r.Node)) > 0
+		if protocol.IsGroup(r.Node) {
+			all[i].Present = len(o.members(r.Node)) > 0
 		}
 	}
 	_ = o.view(func(tx kv.Tx) error { // delivery reports the error

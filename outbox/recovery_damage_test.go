@@ -222,11 +222,11 @@ func TestFileWithoutPages(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		_, err := Open(dir, r, r, Config{})
+		_, err := open(dir, r, r, Config{})
 		if !errors.As(err, new(*StoreError)) || !errors.As(err, new(*DamagedError)) {
 			t.Errorf("outbox of %d bytes: got %v, want a StoreError and a DamagedError", size, err)
 		}
-		_, err = OpenInbox(dir, r, r, HandlerFunc(journal), InboxConfig{})
+		_, err = openInbox(dir, r, r, HandlerFunc(journal), InboxConfig{})
 		if !errors.As(err, new(*StoreError)) || !errors.As(err, new(*DamagedError)) {
 			t.Errorf("inbox of %d bytes: got %v, want a StoreError and a DamagedError", size, err)
 		}
@@ -278,7 +278,7 @@ func TestAnyByteDamaged(t *testing.T) {
 			t.Fatal(err)
 		}
 		w := newNetwork()
-		o, err := Open(dir, w.node("node1"), w.node("node1"), Config{Logger: silent, noSync: true})
+		o, err := open(dir, w.node("node1"), w.node("node1"), Config{Logger: silent, noSync: true})
 		if err != nil {
 			if !errors.As(err, new(*DamagedError)) && !errors.Is(err, ErrOtherNode) {
 				t.Errorf("%s: Open = %v, want a DamagedError or ErrOtherNode", where, err)

@@ -112,7 +112,7 @@ func TestSendersWaitForDisabledInbox(t *testing.T) {
 				}
 				return journal(ctx, tx, m)
 			}
-			b, err := OpenInbox(dir, receiver, receiver, HandlerFunc(handler), cfg)
+			b, err := openInbox(dir, receiver, receiver, HandlerFunc(handler), cfg)
 			if err != nil {
 				t.Fatal(err)
 			}

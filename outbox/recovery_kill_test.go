@@ -143,7 +143,7 @@ func (h *killHarness) read(log string) map[string]bool {
 }
 
 func (h *killHarness) verify(killed map[string]int) {
-	in, err := outbox.OpenInbox(filepath.Join(h.dir, "receiver"), nowhere{}, named("receiver"),
+	in, err := outbox.OpenInboxAlone(filepath.Join(h.dir, "receiver"), "receiver",
 		outbox.HandlerFunc(func(context.Context, *outbox.Tx, outbox.Message) error { return nil }), outbox.InboxConfig{Logger: quiet})
 	if err != nil {
 		h.t.Fatal(err)
@@ -202,16 +202,6 @@ func (h *killHarness) checkResults(out *outbox.Outbox) error {
 	}
 	return nil
 }
-
-type nowhere struct{}
-
-func (nowhere) Reserve(string, func(context.Context, string, []byte) ([]byte, error)) error {
-	return nil
-}
-
-type named string
-
-func (n named) Name() string { return string(n) }
 
 // child runs a child process until it is killed.
 func child(role string) {

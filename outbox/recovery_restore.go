@@ -4,7 +4,7 @@ import (
 	"log/slog"
 	"time"
 
-	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/outbox/internal/kv"
 )
 
@@ -35,20 +35,20 @@ func (c *change) jump(queue kv.Bucket, st *state) {
 
 // diverged reports whether the file is an older copy, because the receiver has seen a message of this stream that the
 // file lacks.
-func (c *change) diverged(node string, st *state, reply *codec.OutboxReply) bool {
-	if reply.Last > st.offered || reply.Verdict == codec.OutboxDiverged {
+func (c *change) diverged(node string, st *state, reply *wirefmt.OutboxReply) bool {
+	if reply.Last > st.offered || reply.Verdict == wirefmt.OutboxDiverged {
 		return true
 	}
 	r, err := queued(c.tx, ID{node, reply.Last}).decode()
-	return err == nil && reply.Check != 0 && reply.Check != codec.OutboxCheck(new(r.item(0)))
+	return err == nil && reply.Check != 0 && reply.Check != wirefmt.OutboxCheck(new(r.item(0)))
 }
 
 // reconcile checks the watermark in a reply (rule 2 above). It returns false if the queue had to switch to a new
 // stream.
-func (c *change) reconcile(q *queue, st *state, reply *codec.OutboxReply) bool {
+func (c *change) reconcile(q *queue, st *state, reply *wirefmt.OutboxReply) bool {
 	st.awaitsWatermark = false
 	switch peer := slog.String("peer", q.node); {
-	case reply.Verdict == codec.OutboxDamaged:
+	case reply.Verdict == wirefmt.OutboxDamaged:
 		c.log(c.o.quiet.Error, "the receiver's record of this outbox is damaged; unacknowledged messages will be redelivered", peer)
 	case c.diverged(q.node, st, reply):
 		c.count(&c.o.stats.Diverged, 1)

@@ -66,7 +66,7 @@ func testRandomRestores(t *testing.T, name string) {
 	sender, receiver := w.node("node1"), w.node("node2")
 	open := func() {
 		var err error
-		if b, err = OpenInbox(filepath.Dir(inPath), receiver, receiver, HandlerFunc(handler), InboxConfig{Logger: silent, noSync: true}); err != nil {
+		if b, err = openInbox(filepath.Dir(inPath), receiver, receiver, HandlerFunc(handler), InboxConfig{Logger: silent, noSync: true}); err != nil {
 			t.Fatal(err)
 		}
 		o = sender.open(t, filepath.Dir(outPath), Config{noSync: true})

@@ -125,7 +125,7 @@ func (m *mixedOutbox) open(t *testing.T, damage func(content []byte)) *Outbox {
 	dir, content, node := t.TempDir(), bytes.Clone(m.content), newNetwork().node("node1")
 	damage(content)
 	restoreFile(t, filepath.Join(dir, fileName), content)
-	o, err := Open(dir, node, node, Config{Logger: silent, noSync: true})
+	o, err := open(dir, node, node, Config{Logger: silent, noSync: true})
 	if err != nil {
 		if !isDamage(err) {
 			t.Error(err)

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley"
-	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/auth/pki"
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/outbox"
 	"github.com/parley-mesh/parley/parleytest"
@@ -43,7 +43,7 @@ func (f *farm) workerWithPolicy(name, policy string) *parley.Node {
 
 func (f *farm) setPolicy(n *parley.Node, policy string) {
 	id := n.Cluster.Identity()
-	err := os.WriteFile(filepath.Join(id.Dir(), identity.FilePolicy), []byte(policy), 0o600)
+	err := os.WriteFile(filepath.Join(id.Dir(), pki.FilePolicy), []byte(policy), 0o600)
 	if _, reloadErr := id.Reload(); errors.Join(err, reloadErr) != nil {
 		f.t.Fatal(err, reloadErr)
 	}

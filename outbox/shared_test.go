@@ -12,7 +12,7 @@ import (
 
 	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/auth/pki"
 	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/internal/wiring"
@@ -102,7 +102,7 @@ func TestWorkerAuthorizesHostAndOrigin(t *testing.T) {
 				cfg.Inbox.OutboxAt = c.outboxAt
 				cfg.Handler = unicast.HandlerFunc(func(context.Context, unicast.Message) ([]byte, error) { return nil, nil })
 				worker := f.enter(cfg).Cluster.Identity()
-				err := os.WriteFile(filepath.Join(worker.Dir(), identity.FilePolicy), []byte(c.policy), 0o600)
+				err := os.WriteFile(filepath.Join(worker.Dir(), pki.FilePolicy), []byte(c.policy), 0o600)
 				if _, reloadErr := worker.Reload(); errors.Join(err, reloadErr) != nil {
 					t.Fatal(err, reloadErr)
 				}

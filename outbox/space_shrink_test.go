@@ -5,14 +5,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"iter"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"testing"
 	"time"
 
-	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/outbox"
 )
@@ -20,19 +18,8 @@ import (
 // envShrinkDir makes the test binary a child that repeatedly fills and shrinks the outbox in that directory.
 const envShrinkDir = "PARLEY_CHILD_OUTBOX_SHRINK_DIR"
 
-// alone is a node without peers.
-type alone struct{ named }
-
-func (alone) Providers(context.Context, string) iter.Seq[map[string]codec.Endpoint] {
-	return func(func(map[string]codec.Endpoint) bool) {}
-}
-
-func (alone) RequestReserved(context.Context, string, string, []byte) ([]byte, error) {
-	return nil, errors.New("there are no peers")
-}
-
 func openAlone(dir string) (*outbox.Outbox, error) {
-	return outbox.Open(dir, alone{"node1"}, alone{"node1"}, outbox.Config{Logger: quiet})
+	return outbox.OpenAlone(dir, "node1", outbox.Config{Logger: quiet})
 }
 
 // shrinkForEver fills the disk with messages, removes them and closes the outbox, which shrinks

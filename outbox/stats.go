@@ -5,8 +5,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/monitor/meter"
+	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/outbox/internal/kv"
 )
 
@@ -94,7 +94,7 @@ func (o *Outbox) Stats() Stats {
 func (o *Outbox) Oldest() (put time.Time, err error) {
 	err = o.view(func(tx kv.Tx) error {
 		for node := range tx.Bucket(bucketQueues).Pairs(nil) {
-			if codec.IsGroup(string(node)) {
+			if protocol.IsGroup(string(node)) {
 				put = earlier(put, o.waitingSince(tx, string(node)))
 				continue
 			}

@@ -13,7 +13,7 @@ func openReplicated(log *FakeLog) (*Outbox, error) {
 	cfg.wired().MayDisableStore = true
 	log.Elect(&cfg)
 	n := newNetwork().node("node1")
-	return Open("", n, n, cfg)
+	return open("", n, n, cfg)
 }
 
 // fillLog calls add until it returns false, and returns the resulting log.

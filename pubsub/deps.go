@@ -5,42 +5,50 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cluster"
-	"github.com/parley-mesh/parley/internal/friend"
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/net/underlay"
 	"github.com/parley-mesh/parley/internal/wiring"
 )
 
-// deps holds the optional interfaces of the Directory that was passed to Open, or their fallbacks.
-type deps struct {
-	node      wiring.Node
-	leaves    wiring.LeafChecker
-	fleet     wiring.FleetSizer
-	tracker   wiring.LeafTracker
-	fetcher   wiring.ServiceFetcher
-	lineages  underlay.Lineages
-	versions  wiring.VersionChecker
-	directory wiring.TopicDirectory
-	gossipers func() []cluster.Member // lists the non-leaf members; without a topic directory, it lists all members
+// clusterNode is what Topics uses of its node. Package cluster documents the methods, and tests provide their own.
+type clusterNode interface {
+	await.ServiceFetcher
+	wiring.VersionChecker
+
+	Name() string
+	Instance() uint64
+	IsObserver() bool
+	Done() <-chan struct{}
+	Ticker() await.AlignedTicker
+	Router() underlay.NodeRouter
+
+	Members() []cluster.Member
+	Gossipers() []cluster.Member
+	Member(name string) (cluster.Member, bool)
+	Recipients(service string) map[string]bool
+	Lookup(node, service string) (codec.Endpoint, error)
+	GroupsChanged() <-chan struct{}
+	Advertise(service, endpoint string) error
+	Withdraw(service string) error
+
+	CheckJoined() error
+	IsLeaf(name string) bool
+	RedialWindow() time.Duration
+	TopicDirectory() wiring.TopicDirectory
+
+	Identity() *identity.Identity
+	AllowsMember(name, kind, topic string) bool
+	MayEnter(node, group string) bool
 }
 
-func resolveDeps(dir Directory) deps {
-	d := deps{
-		node:      wiring.NodeOf(dir),
-		leaves:    wiring.LeafCheckerOf(dir),
-		fleet:     wiring.FleetSizerOf(dir),
-		tracker:   wiring.LeafTrackerOf(dir),
-		fetcher:   wiring.ServiceFetcherOf(dir),
-		lineages:  underlay.LineagesOf(wiring.RouterOf(dir)),
-		versions:  wiring.VersionCheckerOf(dir),
-		directory: noDirectory{},
-		gossipers: dir.Members,
+// directoryOf returns the node's topic directory. That is needed only if there are leaves, and leaves require certificates.
+func directoryOf(node clusterNode) wiring.TopicDirectory {
+	if node.Identity() == nil {
+		return noDirectory{}
 	}
-	// The topic directory is needed only if there are leaves, and leaves require certificates.
-	if source, ok := friend.As[wiring.TopicSource[cluster.Member]](dir); ok && dir.Identity() != nil {
-		d.directory = source.TopicDirectory()
-		d.gossipers = source.Gossipers
-	}
-	return d
+	return node.TopicDirectory()
 }
 
 // noDirectory is a stub topic directory for a node that must find its peers in the member list.

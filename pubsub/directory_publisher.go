@@ -84,7 +84,7 @@ func (x *publisher) isSelectiveLocked(p *peer) bool {
 // arrived. Otherwise, Subscription.Known on p would have to connect to every publisher for that confirmation. The
 // argument previous is the revision that this node had before the fetch, or 0.
 func (x *publisher) acknowledgesLocked(p *peer, previous uint64) bool {
-	return x.isSelectiveLocked(p) && (previous == 0 || wiring.IsLeafOfLargeFleet(x.deps.fleet))
+	return x.isSelectiveLocked(p) && (previous == 0 || x.node.RedialWindow() > 0)
 }
 
 // declareLocked registers topic with the topic directory, unless the topic or a matching prefix is already registered.
@@ -158,7 +158,7 @@ func (x *publisher) sendTopicsLocked() {
 	if x.node.IsObserver() {
 		d.lease = min(max(4*d.view.RoundTrip, minLease), maxLease)
 	}
-	x.deps.directory.DeclareTopics(slices.Collect(maps.Keys(d.topics)), d.lease)
+	x.directory.DeclareTopics(slices.Collect(maps.Keys(d.topics)), d.lease)
 }
 
 // beginWaitLocked wakes searchSubscribers and, unless a search is already pending, records the start time. Call it
@@ -203,7 +203,7 @@ func (p *peer) mayMatch(topics []string) bool {
 func (x *publisher) updateViewLocked() (hasChanged bool) {
 	d := &x.declared
 	before, usedRendezvous := d.view, x.usesRendezvousLocked()
-	d.view = x.deps.directory.View()
+	d.view = x.directory.View()
 	before.RoundTrip, before.IsLargeFleet = d.view.RoundTrip, d.view.IsLargeFleet
 	if d.view.Era != before.Era && d.view.HasHomes {
 		x.beginWaitLocked()
@@ -258,7 +258,7 @@ func (x *publisher) deferFetchLocked(p *peer) {
 		// Do not delay: a Publish is already waiting for p, because another home reported p earlier.
 		return
 	}
-	if spread := 3*x.deps.fleet.RedialWindow() - time.Second; spread > 0 && p.deferredUntil.IsZero() {
+	if spread := 3*x.node.RedialWindow() - time.Second; spread > 0 && p.deferredUntil.IsZero() {
 		p.deferredUntil = time.Now().Add(rand.N(spread))
 	}
 }
@@ -332,7 +332,7 @@ func (x *publisher) searchOnce(timeout time.Duration) bool {
 	if !isDue {
 		return true
 	}
-	result := x.deps.directory.Find(x.ctx, wiring.TopicQuery{Timeout: timeout})
+	result := x.directory.Find(x.ctx, wiring.TopicQuery{Timeout: timeout})
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	x.reconcileLocked() // adds the subscribers and wakes Publish
@@ -369,7 +369,7 @@ func (x *publisher) searchOnce(timeout time.Duration) bool {
 // neighbors is the fallback for a leaf that has lost contact with all members, so that no home can report subscribers.
 // It returns the reachable leaves that offer service, or nil if this node is still in contact with a member.
 func (t *Topics) neighbors(service string) (all []instance) {
-	if len(t.deps.directory.Recipients(service)) > 0 {
+	if len(t.directory.Recipients(service)) > 0 {
 		return nil
 	}
 	for name, offers := range t.node.Recipients(service) {

@@ -5,13 +5,12 @@ import (
 	"time"
 )
 
-type largeFleet struct{}
+type largeFleet struct{ clusterNode }
 
 func (largeFleet) RedialWindow() time.Duration { return 13 * time.Second }
-func (largeFleet) CheckUplink() bool           { return true }
 
 func TestFetchIsDeferredOnlyWhileNoMessageWaitsForIt(t *testing.T) {
-	x := &publisher{Topics: &Topics{deps: deps{fleet: largeFleet{}}}}
+	x := &publisher{Topics: &Topics{node: largeFleet{}}}
 	var idle, searched, holding peer
 	searched.maybeStale = true
 	holding.held.messages = []*heldMessage{{}}

@@ -57,7 +57,7 @@ func summarizePatterns(patterns map[string]uint64) {
 func (x *interest) searchPublishers() {
 	s := &x.search
 	timeouts, retry := newSearchTimeouts(), newBackoff()
-	isFlat := x.deps.directory.View().IsFlat
+	isFlat := x.directory.View().IsFlat
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	for isRetry := false; s.finished < s.requested && x.ctx.Err() == nil; {
@@ -96,10 +96,10 @@ func (x *interest) searchOnceLocked(ctx context.Context, timeout time.Duration, 
 	if mustDeclare {
 		summarizePatterns(s.summary)
 		s.summary = maps.Collect(maps.All(s.summary)) // a map, and its clones, keep the capacity of deleted entries
-		x.deps.directory.DeclarePatterns(revision, maps.Clone(s.summary))
+		x.directory.DeclarePatterns(revision, maps.Clone(s.summary))
 	}
 	summarizePatterns(changed)
-	result := x.deps.directory.Find(ctx, wiring.TopicQuery{Patterns: slices.Collect(maps.Keys(changed)), Timeout: timeout})
+	result := x.directory.Find(ctx, wiring.TopicQuery{Patterns: slices.Collect(maps.Keys(changed)), Timeout: timeout})
 	x.mu.Lock()
 
 	var needed uint64
@@ -173,7 +173,7 @@ func (x *interest) notifyMatchesLocked(result wiring.TopicResult, revision uint6
 }
 
 func (x *interest) requestFor(s *Subscription) uint64 {
-	era := x.deps.directory.View().Era
+	era := x.directory.View().Era
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	if s.era != era {
@@ -198,17 +198,17 @@ func (x *interest) pendingSearch(request uint64) (names []string, progress <-cha
 // needsIntroduction reports whether this node must call the rendezvous nodes, because the topic directory may not know
 // every publisher.
 func (x *interest) needsIntroduction() bool {
-	view := x.deps.directory.View()
+	view := x.directory.View()
 	return !view.IsLeaf || !view.HasHomes || view.HasOpaqueNodes
 }
 
 // watchUndeclaredLeaves registers as a publisher every leaf that has not declared its topics, because any
 // of them may publish. It returns the homes and members that have not responded.
 func (x *interest) watchUndeclaredLeaves(ctx context.Context) (missing []string) {
-	if !x.deps.directory.View().HasOpaqueNodes {
+	if !x.directory.View().HasOpaqueNodes {
 		return nil
 	}
-	result := x.deps.directory.Find(ctx, wiring.TopicQuery{Undeclared: true, Timeout: newSearchTimeouts().Max})
+	result := x.directory.Find(ctx, wiring.TopicQuery{Undeclared: true, Timeout: newSearchTimeouts().Max})
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	for _, p := range result.Publishers {
@@ -220,7 +220,7 @@ func (x *interest) watchUndeclaredLeaves(ctx context.Context) (missing []string)
 // findAllPublishers queries the topic directory on behalf of a subscriber that cannot use the directory. That
 // subscriber would otherwise miss the leaves that publish, because they do not register with the rendezvous nodes.
 func (x *interest) findAllPublishers(ctx context.Context, subscriber instance) (wiring.TopicResult, error) {
-	view := x.deps.directory.View()
+	view := x.directory.View()
 	if !view.HasHomes || view.IsLeaf {
 		return wiring.TopicResult{}, nil
 	}
@@ -231,5 +231,5 @@ func (x *interest) findAllPublishers(ctx context.Context, subscriber instance) (
 			return wiring.TopicResult{}, notListed(subscriber)
 		}
 	}
-	return x.deps.directory.Find(ctx, wiring.TopicQuery{Patterns: []string{"*"}, Timeout: 2 * newSearchTimeouts().Min}), nil
+	return x.directory.Find(ctx, wiring.TopicQuery{Patterns: []string{"*"}, Timeout: 2 * newSearchTimeouts().Min}), nil
 }

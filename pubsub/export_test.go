@@ -49,3 +49,6 @@ func (t *Topics) DeclaredPatterns() []string {
 	defer t.interest.mu.Unlock()
 	return slices.Sorted(maps.Keys(t.interest.search.summary))
 }
+
+// OpenOn is Open for a fake node.
+var OpenOn = open

@@ -11,6 +11,7 @@ import (
 	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/limit/budget"
 	"github.com/parley-mesh/parley/internal/protocol"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/internal/wiring"
 )
 
@@ -65,7 +66,9 @@ type backlogKey struct {
 	awaited bool // Publish is waiting for these jobs; a separate backlog keeps them from queuing behind other jobs
 }
 
-func isLarge(h *codec.TopicHead, size int) bool { return codec.TopicCallSize+h.Size()+size > largeJob }
+func isLarge(h *wirefmt.TopicHead, size int) bool {
+	return wirefmt.TopicCallSize+h.Size()+size > largeJob
+}
 
 // eligibleMembers returns the members that can receive the headers h and a body of size bytes, and the class of the
 // corresponding backlog.
@@ -348,7 +351,7 @@ func (q *groupQueue) fullest() (bytes int) {
 
 // backlogOf returns the existing backlog that a message of size bytes would join, or nil. It ignores the backlogs of
 // jobs that Publish waits for. q may be nil.
-func (q *groupQueue) backlogOf(g *groupRoute, h *codec.TopicHead, size int) *groupBacklog {
+func (q *groupQueue) backlogOf(g *groupRoute, h *wirefmt.TopicHead, size int) *groupBacklog {
 	if q == nil {
 		return nil
 	}

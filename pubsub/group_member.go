@@ -8,9 +8,9 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/limit/timeout"
 	"github.com/parley-mesh/parley/internal/messaging/pattern"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/unicast"
 )
@@ -76,7 +76,7 @@ func (x *subscriber) serveJob(ctx context.Context, from string, c *peerCall) ([]
 	r.from = from
 	if !x.allows(ctx, r) {
 		x.count.forbidden.Add(1)
-		return nil, statusError{unicast.ErrForbidden, codec.StatusForbidden}
+		return nil, statusError{unicast.ErrForbidden, wirefmt.StatusForbidden}
 	}
 	s, err := x.occupy(from, wiring.OriginOf(ctx).Group, r.Topic)
 	if err != nil {
@@ -97,15 +97,15 @@ func (x *subscriber) serveJob(ctx context.Context, from string, c *peerCall) ([]
 		r.Bodies = bytes.Clone(r.Bodies)
 	}
 	s.lagged(int(c.Number))
-	if r.Kind == codec.TopicGap {
+	if r.Kind == wirefmt.TopicGap {
 		return nil, nil
 	}
 	_, err = s.handle(limited, r)
 	skipped := errors.Is(err, ErrSkip) || errors.Is(err, ErrUnseen)
 	switch { // returning ErrBusy or TopicJobSkipped makes the publisher try another member
-	case skipped && c.To == codec.TopicJobReportsSkip:
+	case skipped && c.To == wirefmt.TopicJobReportsSkip:
 		// Unlike a rejection, a reply confirms to the publisher that its count of dropped messages has arrived.
-		return []byte{codec.TopicJobSkipped}, nil
+		return []byte{wirefmt.TopicJobSkipped}, nil
 	case err == errUnsubscribed || errors.Is(err, ErrSkip):
 		return nil, unicast.ErrBusy
 	case skipped:

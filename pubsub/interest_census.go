@@ -9,9 +9,8 @@ import (
 	"sync"
 
 	"github.com/parley-mesh/parley/cluster"
-	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/messaging/pattern"
-	"github.com/parley-mesh/parley/internal/monitor/census"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/unicast"
 )
@@ -37,14 +36,14 @@ func (t *Topics) possibleSubscribers() (nodes []string) {
 	return slices.AppendSeq(nodes, maps.Keys(others))
 }
 
-func (t *Topics) censusOf(ctx context.Context, node, topic string) (entries []census.Entry) {
+func (t *Topics) censusOf(ctx context.Context, node, topic string) (entries []censusEntry) {
 	selectors, err := t.selectorsOf(ctx, node)
 	if err != nil {
-		return []census.Entry{{Node: node, Err: err}}
+		return []censusEntry{{Node: node, Err: err}}
 	}
 	for _, s := range selectors {
 		if topic == "" || pattern.Match(s.Pattern, topic) {
-			entries = append(entries, census.Entry{Node: node, Pattern: s.Pattern, Group: s.Group, Denied: t.excludes(node, s.Group, topic)})
+			entries = append(entries, censusEntry{Node: node, Pattern: s.Pattern, Group: s.Group, Denied: t.excludes(node, s.Group, topic)})
 		}
 	}
 	return entries
@@ -52,7 +51,7 @@ func (t *Topics) censusOf(ctx context.Context, node, topic string) (entries []ce
 
 // selectorsOf returns the subscriptions of a node. It sends TopicLease, which does not
 // register this node as a publisher.
-func (t *Topics) selectorsOf(ctx context.Context, node string) ([]codec.TopicSelector, error) {
+func (t *Topics) selectorsOf(ctx context.Context, node string) ([]wirefmt.TopicSelector, error) {
 	if node == t.node.Name() && !t.node.IsObserver() {
 		t.interest.mu.Lock()
 		defer t.interest.mu.Unlock()
@@ -65,7 +64,7 @@ func (t *Topics) selectorsOf(ctx context.Context, node string) ([]codec.TopicSel
 	if err != nil {
 		return nil, err
 	}
-	reply, err := t.call(ctx, instance{node, mailbox.Instance}, codec.TopicCall{Op: codec.TopicLease})
+	reply, err := t.call(ctx, instance{node, mailbox.Instance}, wirefmt.TopicCall{Op: wirefmt.TopicLease})
 	if errors.Is(err, unicast.ErrNoListener) {
 		return nil, nil // the node does not run pub/sub
 	}
@@ -89,15 +88,15 @@ func (t *Topics) excludes(node, group, topic string) bool {
 // the result to the subscriptions that match it. The result is sorted, and includes an entry with Err for each
 // node that may have subscriptions and did not respond before ctx was done. An entry for the node "*" stands for the
 // nodes that could not be looked up.
-func (a topicsAPI) Census(ctx context.Context, topic string, nodes ...string) []census.Entry {
+func (a topicsAPI) Census(ctx context.Context, topic string, nodes ...string) []censusEntry {
 	var gap error
 	if len(nodes) == 0 {
 		// A leaf may know only some of the other leaves, so fetch all their records from a home first. If that fails,
 		// query only the leaves that are already known.
-		gap = a.t.deps.fetcher.FetchServices(ctx, "", "")
+		gap = a.t.node.FetchServices(ctx, "", "")
 		nodes = a.t.possibleSubscribers()
 	}
-	results := make([][]census.Entry, len(nodes))
+	results := make([][]censusEntry, len(nodes))
 	var asking sync.WaitGroup
 	slots := make(chan struct{}, maxCensusCalls)
 	for i, node := range nodes {
@@ -110,10 +109,19 @@ func (a topicsAPI) Census(ctx context.Context, topic string, nodes ...string) []
 	asking.Wait()
 	all := slices.Concat(results...)
 	if errors.Is(gap, wiring.ErrPartialView) {
-		all = append(all, census.Entry{Node: "*", Err: gap})
+		all = append(all, censusEntry{Node: "*", Err: gap})
 	}
-	slices.SortFunc(all, func(a, b census.Entry) int {
+	slices.SortFunc(all, func(a, b censusEntry) int {
 		return cmp.Or(cmp.Compare(a.Pattern, b.Pattern), cmp.Compare(a.Group, b.Group), cmp.Compare(a.Node, b.Node))
 	})
 	return all
+}
+
+// censusEntry represents one node's subscriptions with one pattern and group, or a node whose subscriptions are unknown.
+type censusEntry struct {
+	Node    string
+	Pattern string
+	Group   string // with its "@"; empty outside of groups
+	Denied  bool   // the asking node's policy excludes the subscriber
+	Err     error  // why the node did not answer; then only Node is set
 }

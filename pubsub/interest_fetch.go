@@ -7,9 +7,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/messaging/pattern"
-	"github.com/parley-mesh/parley/internal/wiring"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -281,7 +280,7 @@ func (x *publisher) fetchOnceLocked(p *peer) error {
 	return nil
 }
 
-func (x *publisher) fetchCallLocked(p *peer) (c codec.TopicCall, lease time.Duration) {
+func (x *publisher) fetchCallLocked(p *peer) (c wirefmt.TopicCall, lease time.Duration) {
 	if x.node.IsObserver() {
 		// An observer on a high-latency link needs a longer lease, or each lease would expire during its renewal.
 		lease = min(max(4*x.roundTripToLocked(p), minLease), maxLease)
@@ -289,36 +288,36 @@ func (x *publisher) fetchCallLocked(p *peer) (c codec.TopicCall, lease time.Dura
 	// Ask p, a possible rendezvous node, for its list of new subscribers only if this node may have missed some. While
 	// this node is registered with p, new subscribers learn of it from p and notify it directly.
 	withNewcomers := p.expired || p.have == 0 || lease > 0
-	c = codec.TopicCall{Op: codec.TopicFetchChanges, Number: p.have, Newcomers: withNewcomers && x.usesRendezvousLocked(), Lease: lease}
+	c = wirefmt.TopicCall{Op: wirefmt.TopicFetchChanges, Number: p.have, Newcomers: withNewcomers && x.usesRendezvousLocked(), Lease: lease}
 	if x.isSelectiveLocked(p) {
 		c.Number |= fetchesSelectively
 	}
 	return c, lease
 }
 
-func (x *publisher) requestInterest(p *peer, c codec.TopicCall) (codec.TopicInterest, error) {
+func (x *publisher) requestInterest(p *peer, c wirefmt.TopicCall) (wirefmt.TopicInterest, error) {
 	reply, err := x.call(p.ctx, p.instance, c)
 	if errors.Is(err, unicast.ErrNoListener) {
-		return codec.TopicInterest{}, nil
+		return wirefmt.TopicInterest{}, nil
 	}
 	if err != nil {
-		return codec.TopicInterest{}, err
+		return wirefmt.TopicInterest{}, err
 	}
 	return parseInterest(reply)
 }
 
-func (x *publisher) installLocked(p *peer, in codec.TopicInterest) error {
+func (x *publisher) installLocked(p *peer, in wirefmt.TopicInterest) error {
 	had := p.have
 	x.inheritHeldLocked(p)
 	if err := x.applyLocked(p, in); err != nil {
 		return err
 	}
 	if p.maxCall == 0 && !p.noTopics { // set only once, because queued batches depend on it
-		p.maxCall, p.versions = min(in.MaxCall, x.maxCall), x.deps.versions
+		p.maxCall, p.versions = min(in.MaxCall, x.maxCall), x.node
 	}
 
 	for _, i := range in.Newcomers.Named {
-		if !x.usesRendezvousLocked() || x.deps.directory.Covers(wiring.TopicInstance(i)) {
+		if !x.usesRendezvousLocked() || x.directory.Covers(i) {
 			continue // the directory reports this subscriber if it matches
 		}
 		if newcomer := x.peerLocked(instance{i.Name, i.ID}); newcomer != nil {
@@ -344,7 +343,7 @@ func (x *publisher) installLocked(p *peer, in codec.TopicInterest) error {
 
 // applyLocked applies a full or incremental update to p's selectors. On error it clears them, so that the next fetch
 // requests the full set.
-func (x *publisher) applyLocked(p *peer, in codec.TopicInterest) error {
+func (x *publisher) applyLocked(p *peer, in wirefmt.TopicInterest) error {
 	follows := in.Since == 0 || in.Since == p.have
 	if in.Since == 0 || !follows {
 		// The reply is either the full set, or a delta against a revision that this node does not have.

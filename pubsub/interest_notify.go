@@ -4,8 +4,8 @@ import (
 	"errors"
 	"time"
 
-	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -67,7 +67,7 @@ func (x *interest) isDueLeafLocked(w *watcher) bool {
 	if x.selective[w.instance] == nil || w.confirmed >= w.needed {
 		return false
 	}
-	return x.deps.leaves.IsLeaf(w.name) && x.presenceOf(w.instance) == alive
+	return x.node.IsLeaf(w.name) && x.presenceOf(w.instance) == alive
 }
 
 // noteFetchLocked records that w has fetched this node's subscriptions. x.mu is held.
@@ -92,7 +92,7 @@ func (x *interest) awaitFirstContact(w *watcher) (release func()) {
 	grace := confirmationTime + x.gapLocked()
 	areFew := len(x.unconfirmed) <= promptLeaves
 	x.mu.Unlock()
-	if !isFirst || areFew && x.deps.directory.View().IsLargeFleet {
+	if !isFirst || areFew && x.directory.View().IsLargeFleet {
 		return func() {}
 	}
 	if x.firstContacts.tryAcquire() {
@@ -164,7 +164,7 @@ func (x *interest) notify(w *watcher) {
 
 func (x *interest) confirm(w *watcher, revision uint64) bool {
 	x.count.notified.Add(1)
-	_, err := x.call(x.notifying, w.instance, codec.TopicCall{Op: codec.TopicNotify, Number: revision})
+	_, err := x.call(x.notifying, w.instance, wirefmt.TopicCall{Op: wirefmt.TopicNotify, Number: revision})
 	// ErrNoListener counts as a confirmation, because a node that has closed its Topics no longer publishes.
 	if err != nil && !errors.Is(err, unicast.ErrNoListener) {
 		return false

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cluster"
-	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/unicast"
 )
@@ -59,7 +59,7 @@ func (t *Topics) rendezvousNodes() (steady map[instance]bool) {
 		*cluster.Member
 		key uint64
 	}
-	members := slices.DeleteFunc(t.deps.gossipers(), func(m cluster.Member) bool { return m.Leaf })
+	members := slices.DeleteFunc(t.node.Gossipers(), func(m cluster.Member) bool { return m.Leaf })
 	order := make([]ranked, len(members))
 	steady = make(map[instance]bool)
 	self := t.self()
@@ -102,10 +102,10 @@ func (t *Topics) rendezvousNodes() (steady map[instance]bool) {
 // recipients returns the other live nodes, and whether each advertises service. It omits leaves if a topic directory is
 // available.
 func (t *Topics) recipients(service string) map[string]bool {
-	if t.deps.directory.View().IsFlat {
+	if t.directory.View().IsFlat {
 		return t.node.Recipients(service)
 	}
-	return t.deps.directory.Recipients(service)
+	return t.directory.Recipients(service)
 }
 
 func (t *Topics) instancesWith(service string) (all []instance) {
@@ -244,15 +244,15 @@ func (x *interest) longestFirstCall(members []instance) (longest time.Duration) 
 // whether the reply counts toward the quorum.
 func (x *interest) learnPublishers(ctx context.Context, member instance) (isReliable bool, err error) {
 	x.count.notified.Add(1)
-	c := codec.TopicCall{Op: codec.TopicIntroduce}
-	if !x.deps.directory.View().IsFlat {
+	c := wirefmt.TopicCall{Op: wirefmt.TopicIntroduce}
+	if !x.directory.View().IsFlat {
 		c.Number = introducesDeclared
 	}
 	reply, err := x.call(ctx, member, c)
 	if err != nil {
 		return false, err
 	}
-	answer, err := codec.ParseTopicPublishers(reply)
+	answer, err := wirefmt.ParseTopicPublishers(reply)
 	if err != nil {
 		return false, err
 	}
@@ -291,22 +291,20 @@ func (x *interest) serveIntroduce(ctx context.Context, from instance, isDeclared
 	for _, w := range x.watchers {
 		publishers = append(publishers, &w.contact)
 	}
-	answer := codec.TopicPublishers{Leased: max(time.Until(x.leasedUntil), declared.Lease), Publishers: x.listContactsLocked(publishers)}
-	for _, p := range declared.Publishers {
-		answer.Publishers.Named = append(answer.Publishers.Named, codec.TopicInstance(p))
-	}
+	answer := wirefmt.TopicPublishers{Leased: max(time.Until(x.leasedUntil), declared.Lease), Publishers: x.listContactsLocked(publishers)}
+	answer.Publishers.Named = append(answer.Publishers.Named, declared.Publishers...)
 	answer.Publishers.Unsteady = answer.Publishers.Unsteady || len(declared.Missing) > 0
 	return answer.Append(nil, maxCallOf(x.mail)), nil
 }
 
 // listContactsLocked lists the contacts that may be alive. The newest come first so that they survive truncation of the
 // reply: the receiver then falls back to its own member list, which is most likely to lack them. x.mu is held.
-func (x *interest) listContactsLocked(contacts []*contact) (t codec.TopicInstances) {
+func (x *interest) listContactsLocked(contacts []*contact) (t wirefmt.TopicInstances) {
 	t.Unsteady = !x.rendezvousNodes()[x.self()]
 	slices.SortFunc(contacts, func(a, b *contact) int { return b.seen.Compare(a.seen) })
 	for _, c := range contacts {
 		if x.locate(c).mayBeAlive() {
-			t.Named = append(t.Named, codec.TopicInstance{Name: c.name, ID: c.id})
+			t.Named = append(t.Named, wirefmt.TopicInstance{Name: c.name, ID: c.id})
 		}
 	}
 	return t

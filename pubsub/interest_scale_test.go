@@ -15,20 +15,20 @@ import (
 
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/testutil/simnet"
 	"github.com/parley-mesh/parley/pubsub"
+	"github.com/parley-mesh/parley/test/tools/fakenode"
 	"github.com/parley-mesh/parley/unicast"
 )
 
 // A roster is one node's member list in a cluster without gossip, so nodes never see each other advertise
 // pubsub.Service. A member's name is its address.
 type roster struct {
-	pubsub.Directory // nil; its methods are needed only by policies
-	name             string
-	observer         bool
+	fakenode.Base
+	name     string
+	observer bool
 
 	mu        sync.Mutex
 	members   []cluster.Member
@@ -42,7 +42,8 @@ func (r *roster) IsObserver() bool               { return r.observer }
 func (*roster) Instance() uint64                 { return 1 }
 func (*roster) Done() <-chan struct{}            { return nil }
 func (r *roster) GroupsChanged() <-chan struct{} { return r.changed.Next() }
-func (*roster) Identity() *identity.Identity     { return nil }
+func (*roster) AllowsMember(_, _, _ string) bool { return true }
+func (r *roster) Gossipers() []cluster.Member    { return r.Members() }
 func (*roster) Advertise(_, _ string) error      { return nil }
 func (*roster) Withdraw(string) error            { return nil }
 
@@ -115,10 +116,10 @@ func (w *world) withoutGossip(n int) (rendezvous, others []rosterNode, observer 
 		cfg := unicast.Config{RepPort: 7000, MaxMessage: w.maxMessage, Logger: slog.New(slog.DiscardHandler)}
 		process := w.network.Start(netip.MustParseAddr(name))
 		friend.Of(&cfg).Network = process
-		mail, err := unicast.Listen(list, unicast.NewMux(), cfg)
+		mail, err := friend.Of(new(unicast.Messenger)).Listen(fakenode.Of(list), unicast.NewMux(), cfg)
 		w.must(err)
 		w.Cleanup(func() { _ = mail.Close() })
-		topics, err := pubsub.Open(list, mail, pubsub.Config{InterestWait: w.interestWait, Logger: cfg.Logger})
+		topics, err := pubsub.OpenOn(list, mail, pubsub.Config{InterestWait: w.interestWait, Logger: cfg.Logger})
 		w.must(err)
 		w.Cleanup(func() { _ = topics.Close() })
 		return rosterNode{topics, list, process}

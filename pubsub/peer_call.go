@@ -6,13 +6,13 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/limit/budget"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 )
 
 var errMalformed = errors.New("malformed pub/sub message")
 
-// These values of codec.TopicCall.Number are used with the topic directory.
+// These values of wirefmt.TopicCall.Number are used with the topic directory.
 const (
 	// introducesDeclared marks a TopicIntroduce from a subscriber that uses the topic directory, so the reply can omit
 	// the publishers that the directory reports.
@@ -26,7 +26,7 @@ const (
 // A run is a sequence of consecutive messages from one publisher on one topic. Subscriptions share the run, and each
 // decodes the messages as it handles them.
 type run struct {
-	codec.TopicRun
+	wirefmt.TopicRun
 	from    string
 	arrived time.Time
 	isFinal bool    // it came in a TopicFinalBatch
@@ -41,12 +41,12 @@ type run struct {
 
 // isStampOnly reports whether r carries no message, only the time at which its topic's retained message was last set
 // or cleared; see publish_retained.go.
-func (r *run) isStampOnly() bool { return r.Kind == codec.TopicReplay && r.Stamp != 0 && r.isEmpty() }
+func (r *run) isStampOnly() bool { return r.Kind == wirefmt.TopicReplay && r.Stamp != 0 && r.isEmpty() }
 
 // isEmpty reports whether r is a single message without a body.
 func (r *run) isEmpty() bool { return len(r.Bodies) == 1 }
 
-func (r *run) hasMessages() bool { return r.Kind != codec.TopicGap && !r.isStampOnly() }
+func (r *run) hasMessages() bool { return r.Kind != wirefmt.TopicGap && !r.isStampOnly() }
 
 func (r *run) lost() int {
 	if r.isStampOnly() {
@@ -56,19 +56,19 @@ func (r *run) lost() int {
 }
 
 type peerCall struct {
-	codec.TopicCall
+	wirefmt.TopicCall
 	runs []*run
 }
 
 // parseCall decodes and validates a request. The message bodies alias b.
 func parseCall(b []byte) (c peerCall, err error) {
-	c.TopicCall, err = codec.ParseTopicCall(b)
+	c.TopicCall, err = wirefmt.ParseTopicCall(b)
 	if err != nil {
 		return c, err
 	}
 	for rest := c.Runs; len(rest) > 0; {
 		r := new(run)
-		r.TopicRun, rest, err = codec.CutTopicRun(rest)
+		r.TopicRun, rest, err = wirefmt.CutTopicRun(rest)
 		// An empty topic is valid: a report of dropped messages (TopicGap) uses it to mean all topics.
 		if err == nil && r.Topic != "" {
 			err = CheckTopic(r.Topic)
@@ -78,27 +78,27 @@ func parseCall(b []byte) (c peerCall, err error) {
 		}
 		c.runs = append(c.runs, r)
 	}
-	if c.Op == codec.TopicJob && !c.isValidJob() {
+	if c.Op == wirefmt.TopicJob && !c.isValidJob() {
 		return c, fmt.Errorf("%w: a job must be one message or one gap", errMalformed)
 	}
 	return c, nil
 }
 
 func (c *peerCall) isValidJob() bool {
-	if len(c.runs) != 1 || c.Number > codec.MaxTopicCount {
+	if len(c.runs) != 1 || c.Number > wirefmt.MaxTopicCount {
 		return false
 	}
 	r := c.runs[0]
-	return r.Kind != codec.TopicReplay && r.Topic != "" && r.Count == 1
+	return r.Kind != wirefmt.TopicReplay && r.Topic != "" && r.Count == 1
 }
 
 // A selector describes a subscription to publishers: a pattern and an optional group.
 type selector struct{ pattern, group string }
 
-func (s selector) size() int { return codec.TopicSelector{Pattern: s.pattern, Group: s.group}.Size() }
+func (s selector) size() int { return wirefmt.TopicSelector{Pattern: s.pattern, Group: s.group}.Size() }
 
-func parseInterest(b []byte) (codec.TopicInterest, error) {
-	in, err := codec.ParseTopicInterest(b)
+func parseInterest(b []byte) (wirefmt.TopicInterest, error) {
+	in, err := wirefmt.ParseTopicInterest(b)
 	if err != nil {
 		return in, err
 	}

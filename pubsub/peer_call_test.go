@@ -6,19 +6,19 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/messaging/pattern"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/internal/testutil/fuzzing"
 )
 
 // FuzzCall checks this package's rules beyond the wire format: topics and patterns are valid, and a job has exactly
 // one run.
 func FuzzCall(f *testing.F) {
-	for _, op := range []codec.TopicOp{codec.TopicChainedBatch, codec.TopicJob} {
-		head := codec.TopicHead{Topic: "a.b"}
-		fuzzing.Add(f, codec.AppendTopicBody(head.Append(codec.TopicCall{Op: op}.Append(nil), 1), []byte("hi")))
+	for _, op := range []wirefmt.TopicOp{wirefmt.TopicChainedBatch, wirefmt.TopicJob} {
+		head := wirefmt.TopicHead{Topic: "a.b"}
+		fuzzing.Add(f, wirefmt.AppendTopicBody(head.Append(wirefmt.TopicCall{Op: op}.Append(nil), 1), []byte("hi")))
 	}
-	fuzzing.Add(f, codec.TopicInterest{Revision: 9, MaxCall: 100, Selectors: []codec.TopicSelector{{Pattern: "a.*", Group: "@g"}}}.Append(nil))
+	fuzzing.Add(f, wirefmt.TopicInterest{Revision: 9, MaxCall: 100, Selectors: []wirefmt.TopicSelector{{Pattern: "a.*", Group: "@g"}}}.Append(nil))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		if in, err := parseInterest(b); err == nil {
 			var index pattern.Index[int]
@@ -30,7 +30,7 @@ func FuzzCall(f *testing.F) {
 		if err != nil {
 			return
 		}
-		if c.Op == codec.TopicJob && len(c.runs) != 1 {
+		if c.Op == wirefmt.TopicJob && len(c.runs) != 1 {
 			t.Errorf("a job has %d runs, want 1", len(c.runs))
 		}
 		for _, r := range c.runs {

@@ -7,9 +7,9 @@ import (
 	"slices"
 	"time"
 
-	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/protocol"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 )
 
 const (
@@ -60,7 +60,7 @@ type plan struct {
 // awaitPlanLocked waits until the peers' subscriptions have been fetched and the queues have space, or those waits time
 // out. It then stores the plan for a message of size bytes in *to. It releases x.mu while it waits. Returning the plan
 // instead would slow Publish down by 10%.
-func (x *publisher) awaitPlanLocked(ctx context.Context, to *plan, h *codec.TopicHead, size int, isAcked bool) error {
+func (x *publisher) awaitPlanLocked(ctx context.Context, to *plan, h *wirefmt.TopicHead, size int, isAcked bool) error {
 	// A topic with a cached route has already been validated.
 	if x.knownRouteLocked(h.Topic) == nil {
 		if err := CheckTopic(h.Topic); err != nil {
@@ -90,7 +90,7 @@ func (x *publisher) awaitPlanLocked(ctx context.Context, to *plan, h *codec.Topi
 			x.progress.Notify() // later waiters can use the space that was reserved for w
 			return err
 		}
-		to.notJoined = x.deps.tracker.CheckJoined()
+		to.notJoined = x.node.CheckJoined()
 		x.syncMembersLocked()
 
 		to.isUnconfirmed = x.versionOfLocked(h.Topic) > x.declared.confirmed

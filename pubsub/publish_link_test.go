@@ -213,7 +213,7 @@ func TestPublishStopsWaitingForAMemberThatRejectsItsBatches(t *testing.T) {
 		a, b := w.node("a"), w.node("b")
 		w.subscribe(b, "t", ignore)
 		w.reaches(a.Topics, 1)
-		w.must(b.Mail.Reserve("$topics", nil))
+		w.must(friend.Of(b.Mail).Reserve("$topics", nil))
 		w.equal("published", flood(w.within(3*time.Second), a.Topics, "t", 200, 0), 200)
 	})
 }

@@ -151,7 +151,7 @@ func (x *publisher) syncMembersLocked() {
 // addFailedSubscribersLocked adds as peers the failed members that had subscriptions, so that they can be told later
 // how many messages they missed. The topic directory reports failed leaves.
 func (x *publisher) addFailedSubscribersLocked() {
-	members := x.deps.gossipers
+	members := x.node.Gossipers
 	if x.declared.view.IsFlat {
 		members = x.node.Members
 	}
@@ -166,7 +166,7 @@ func (x *publisher) addFailedSubscribersLocked() {
 }
 
 func (x *publisher) watchMembers() {
-	ticker := x.deps.node.Ticker()
+	ticker := x.node.Ticker()
 	for lastCheck := time.Now(); await.Sleep(x.ctx, minGap-time.Since(lastCheck)); {
 		x.mu.Lock()
 		x.reconcileLocked()
@@ -190,7 +190,7 @@ func (x *publisher) reconcileLocked() {
 	x.members = x.node.GroupsChanged()
 	hasNewView := x.updateViewLocked()
 	var updates wiring.TopicUpdates
-	updates, x.declared.matched = x.deps.directory.TakeUpdates()
+	updates, x.declared.matched = x.directory.TakeUpdates()
 	if !x.node.IsObserver() {
 		x.peerLocked(x.self())
 	}
@@ -266,7 +266,7 @@ func (x *publisher) findPeersLocked(live map[string]bool, departures bool) {
 	var digest uint64
 	hasLeaves := x.declared.view.HasHomes
 	for name := range live {
-		if x.deps.leaves.IsLeaf(name) {
+		if x.node.IsLeaf(name) {
 			hasLeaves = true
 		} else {
 			digest += hashOf(name)

@@ -15,6 +15,7 @@ import (
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/auth/pki"
 	"github.com/parley-mesh/parley/pubsub"
 	"github.com/parley-mesh/parley/unicast"
 )
@@ -272,11 +273,11 @@ func TestShutdownLosesNothingAccepted(t *testing.T) {
 
 func TestPolicyLimitsPublishersAndSubscribers(t *testing.T) {
 	simulate(t, func(w *world) {
-		ca, err := identity.NewAuthority("parley", identity.AuthorityConfig{})
+		ca, err := pki.NewAuthority("parley", pki.AuthorityConfig{})
 		w.must(err)
 		secured := func(name string) *parley.Node {
 			dir := filepath.Join(w.TempDir(), name)
-			_, err := ca.Issue(dir, name, identity.Leaf{})
+			_, err := ca.Issue(dir, name, pki.Leaf{})
 			w.must(err)
 			w.must(os.WriteFile(filepath.Join(dir, "policy"), []byte("node:shop publish orders.*\nnode:bank subscribe orders.*\n"), 0o600))
 			id, err := identity.Load(dir)

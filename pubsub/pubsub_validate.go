@@ -8,6 +8,7 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/messaging/pattern"
+	"github.com/parley-mesh/parley/internal/protocol/valid"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -54,7 +55,7 @@ func checkGroup(group string) error {
 	if strings.Contains(group, "=") {
 		return fmt.Errorf("group %.80q is %w: use a name, not a tag", group, ErrInvalid)
 	}
-	if err := codec.ValidGroup(group); err != nil {
+	if err := valid.Group(group); err != nil {
 		return fmt.Errorf("the group is %w: %w", ErrInvalid, err)
 	}
 	return nil

@@ -34,7 +34,7 @@ func (l *ledger) handle(_ context.Context, m pubsub.Message) error {
 func (l *ledger) note(body string, r pubsub.Receipt) {
 	outcome := unicast.NotDelivered
 	if len(r.Handled) > 0 {
-		outcome = unicast.Handled
+		outcome = unicast.HandlerFailed
 	}
 	for _, err := range r.Failed {
 		failure, _ := errors.AsType[*unicast.Error](err)
@@ -52,12 +52,12 @@ func (l *ledger) validate(w *world) {
 	for body, outcome := range l.outcomes {
 		tally[outcome]++
 		calls := l.calls[body]
-		if calls > 1 || outcome == unicast.Handled && calls == 0 || outcome == unicast.NotDelivered && calls > 0 {
+		if calls > 1 || outcome == unicast.HandlerFailed && calls == 0 || outcome == unicast.NotDelivered && calls > 0 {
 			w.Errorf("%s: the outcome %v contradicts %d handler calls", body, outcome, calls)
 		}
 	}
-	w.Logf("%d handled, %d unknown, %d not delivered", tally[unicast.Handled], tally[unicast.Unknown], tally[unicast.NotDelivered])
-	if tally[unicast.Handled] == 0 {
+	w.Logf("%d handled, %d unknown, %d not delivered", tally[unicast.HandlerFailed], tally[unicast.Unknown], tally[unicast.NotDelivered])
+	if tally[unicast.HandlerFailed] == 0 {
 		w.Error("nothing was handled")
 	}
 }

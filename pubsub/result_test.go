@@ -85,9 +85,9 @@ func TestResultKeepsTheErrorOfItsHandler(t *testing.T) {
 			returned, cause error
 			outcome         unicast.Outcome
 		}{
-			{fmt.Errorf("lookup: %w", notFound), notFound, unicast.Handled},
+			{fmt.Errorf("lookup: %w", notFound), notFound, unicast.HandlerFailed},
 			{fmt.Errorf("%w: the worker died", unicast.ErrNoResult), unicast.ErrNoResult, unicast.Unknown},
-			{unicast.ErrNoListener, nil, unicast.Handled},
+			{unicast.ErrNoListener, nil, unicast.HandlerFailed},
 		} {
 			topic := fmt.Sprint("t", i)
 			w.subscribe(b, topic, func(context.Context, pubsub.Message) error { return c.returned })

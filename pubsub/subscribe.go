@@ -14,6 +14,7 @@ import (
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/limit/timeout"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -301,13 +302,13 @@ func (s *Subscription) end(current *run) {
 // process reports the messages that were dropped before r, and then handles r. It returns the number of messages that
 // it neither handled nor reported because the subscription is closed.
 func (s *Subscription) process(r *run, missed int) (dropped int, err error) {
-	if r.Kind == codec.TopicGap {
+	if r.Kind == wirefmt.TopicGap {
 		return s.lagged(missed + r.Count), nil
 	}
 	if r.Stamp != 0 && !s.values.admit(r) {
 		// Skip a retained message that is outdated, a duplicate, or only a timestamp. It counts as missed only if it is
 		// an original publication, not a replay.
-		if r.Kind == codec.TopicLive {
+		if r.Kind == wirefmt.TopicLive {
 			missed++
 		}
 		return s.lagged(missed), ErrSkip
@@ -385,7 +386,7 @@ func (s *Subscription) handleUntilError(ctx context.Context, r *run, rest *curso
 		}
 	}()
 	handler := s.handlerWithMiddleware()
-	m := Message{From: r.from, Topic: r.Topic, Headers: r.Headers, Kept: r.Kind == codec.TopicReplay, Acked: r.Ack != 0}
+	m := Message{From: r.from, Topic: r.Topic, Headers: r.Headers, Kept: r.Kind == wirefmt.TopicReplay, Acked: r.Ack != 0}
 	for ; len(rest.bodies) > 0; handled++ {
 		if s.ctx.Err() != nil {
 			return errUnsubscribed
@@ -394,7 +395,7 @@ func (s *Subscription) handleUntilError(ctx context.Context, r *run, rest *curso
 			// A drain that times out needs the exact number of messages left in r.
 			s.noteProgress(rest.count)
 		}
-		m.Body, rest.bodies = codec.CutTopicBody(rest.bodies)
+		m.Body, rest.bodies = wirefmt.CutTopicBody(rest.bodies)
 		rest.count--
 		s.started.Add(1)
 		if r.buffer != nil && !s.borrows {

@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 	"github.com/parley-mesh/parley/unicast"
 )
@@ -55,7 +55,7 @@ func (x *subscriber) awaitRoomLocked(ctx context.Context, from string, f *feed, 
 	}
 	// A publisher that stops while it is held back loses messages that no subscriber can count, and an outdated one does
 	// not say that it is stopping.
-	if c.Op == codec.TopicFinalBatch || x.deps.versions.IsOutdated(from) {
+	if c.Op == wirefmt.TopicFinalBatch || x.node.IsOutdated(from) {
 		return nil
 	}
 	for end := arrived.Add(maxHold); ; {

@@ -33,9 +33,9 @@ type layer struct {
 }
 
 type delivery struct {
-	handler Handler
-	kept    bool
-	acked   bool
+	to    *Subscription
+	kept  bool
+	acked bool
 }
 
 type deliveryKey struct{}
@@ -50,7 +50,7 @@ func (l *layer) callNext(ctx context.Context, m unicast.Message) ([]byte, error)
 	if !ok {
 		return nil, errForeignContext
 	}
-	return nil, d.handler(ctx, Message{From: m.From, Topic: m.Topic, Body: m.Body, Headers: m.Headers, Kept: d.kept, Acked: d.acked})
+	return nil, d.to.handler(ctx, Message{From: m.From, Topic: m.Topic, Body: m.Body, Headers: m.Headers, Kept: d.kept, Acked: d.acked})
 }
 
 func (s *Subscription) handlerWithMiddleware() Handler {
@@ -63,8 +63,13 @@ func (s *Subscription) handlerWithMiddleware() Handler {
 func (s *Subscription) enterMiddleware(ctx context.Context, m Message) error {
 	first := s.t.middleware.Load()
 	proven := s.t.node.Identity() != nil || m.From == s.t.node.Name()
-	_, err := first.handler.Handle(context.WithValue(ctx, deliveryKey{}, delivery{s.handler, m.Kept, m.Acked}), unicast.Message{
+	_, err := first.handler.Handle(context.WithValue(ctx, deliveryKey{}, delivery{s, m.Kept, m.Acked}), unicast.Message{
 		Kind: codec.KindPush, From: m.From, Proven: proven, Group: s.group, Topic: m.Topic, Body: m.Body, Headers: m.Headers,
 	})
 	return err
+}
+
+// PatternOf returns the pattern of the subscription for which middleware was called with ctx.
+func (topicsAPI) PatternOf(ctx context.Context) string {
+	return ctx.Value(deliveryKey{}).(delivery).to.pattern
 }

@@ -9,7 +9,8 @@ import (
 	"testing"
 
 	"github.com/parley-mesh/parley/cluster"
-	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/friend"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -20,6 +21,10 @@ type loneNode struct {
 }
 
 func startLoneNode(t *testing.T) loneNode {
+	return startLoneNodeAs(t, func(n clusterNode) clusterNode { return n })
+}
+
+func startLoneNodeAs(t *testing.T, wrap func(clusterNode) clusterNode) loneNode {
 	log := slog.New(slog.DiscardHandler)
 	node, err := cluster.Start(cluster.Config{Name: "a", Bind: "127.0.0.1:0", Logger: log})
 	if err != nil {
@@ -31,7 +36,7 @@ func startLoneNode(t *testing.T) loneNode {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = mail.Close() })
-	topics, err := Open(node, mail, Config{Logger: log})
+	topics, err := open(wrap(friend.Of(node)), mail, Config{Logger: log})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -40,12 +45,12 @@ func startLoneNode(t *testing.T) loneNode {
 }
 
 // ask passes the call c to the node as if from had sent it. It appends one message for each ack number.
-func (n loneNode) ask(from string, c codec.TopicCall, acks ...uint64) ([]byte, error) {
+func (n loneNode) ask(from string, c wirefmt.TopicCall, acks ...uint64) ([]byte, error) {
 	c.To = n.node.Instance()
 	b := c.Append(nil)
 	for _, ack := range acks {
-		head := codec.TopicHead{Topic: "t", Ack: ack}
-		b = codec.AppendTopicBody(head.Append(b, 1), fmt.Append(nil, ack))
+		head := wirefmt.TopicHead{Topic: "t", Ack: ack}
+		b = wirefmt.AppendTopicBody(head.Append(b, 1), fmt.Append(nil, ack))
 	}
 	return n.serve(n.t.Context(), from, b)
 }
@@ -59,15 +64,15 @@ func upTo(n uint64) (numbers []uint64) {
 
 func TestStateIsBoundedPerNodeName(t *testing.T) {
 	n := startLoneNode(t)
-	for _, op := range []codec.TopicOp{codec.TopicFetch, codec.TopicIntroduce, codec.TopicChainedBatch} {
+	for _, op := range []wirefmt.TopicOp{wirefmt.TopicFetch, wirefmt.TopicIntroduce, wirefmt.TopicChainedBatch} {
 		var acks []uint64
-		if op == codec.TopicChainedBatch {
+		if op == wirefmt.TopicChainedBatch {
 			acks = upTo(50)
 		}
 		for id := range uint64(100) {
-			_, _ = n.ask("greedy", codec.TopicCall{Op: op, From: id + 1, Number: 1}, acks...)
+			_, _ = n.ask("greedy", wirefmt.TopicCall{Op: op, From: id + 1, Number: 1}, acks...)
 		}
-		if _, err := n.ask("modest", codec.TopicCall{Op: op, From: 1, Number: 1}, acks...); err != nil {
+		if _, err := n.ask("modest", wirefmt.TopicCall{Op: op, From: 1, Number: 1}, acks...); err != nil {
 			t.Error(err)
 		}
 	}
@@ -80,33 +85,33 @@ func TestStateIsBoundedPerNodeName(t *testing.T) {
 
 func TestResultsAreRepeatedUntilTheyAreConfirmed(t *testing.T) {
 	n := startLoneNode(t)
-	if _, err := n.ask("p", codec.TopicCall{Op: codec.TopicChainedBatch, Number: 1}, 7, 8, 9); err != nil {
+	if _, err := n.ask("p", wirefmt.TopicCall{Op: wirefmt.TopicChainedBatch, Number: 1}, 7, 8, 9); err != nil {
 		t.Fatal(err)
 	}
 	// The first call confirms two results that this node has not sent yet, as happens after the node evicts a
 	// publisher's state. That confirmation must be ignored.
 	for _, c := range []struct{ confirmed, first, count uint64 }{{2, 0, 3}, {0, 0, 3}, {2, 2, 1}} {
-		reply, err := n.ask("p", codec.TopicCall{Op: codec.TopicAwaitResults, Number: c.confirmed})
-		got, malformed := codec.ParseTopicResults(reply)
+		reply, err := n.ask("p", wirefmt.TopicCall{Op: wirefmt.TopicAwaitResults, Number: c.confirmed})
+		got, malformed := wirefmt.ParseTopicResults(reply)
 		if err := errors.Join(err, malformed); err != nil || got.First != c.first || uint64(len(got.Results)) != c.count {
 			t.Errorf("want %+v, got %+v, %v", c, got, err)
 		}
 	}
 }
 
-type allOutdated struct{}
+type allOutdated struct{ clusterNode }
 
 func (allOutdated) IsOutdated(string) bool { return true }
 
 func TestOutdatedPublisherIsNeverHeldBack(t *testing.T) {
-	n := startLoneNode(t)
-	n.cfg.QueueBytes, n.deps.versions = 1, allOutdated{}
+	n := startLoneNodeAs(t, func(n clusterNode) clusterNode { return allOutdated{n} })
+	n.cfg.QueueBytes = 1
 	_, err := n.Subscribe("t", func(ctx context.Context, _ Message) error {
 		<-ctx.Done()
 		return nil
 	})
 	for number := uint64(1); number <= 5 && err == nil; number++ {
-		_, err = n.ask("p", codec.TopicCall{Op: codec.TopicChainedBatch, Number: number}, 0)
+		_, err = n.ask("p", wirefmt.TopicCall{Op: wirefmt.TopicChainedBatch, Number: number}, 0)
 	}
 	if err != nil {
 		t.Error(err)
@@ -126,7 +131,7 @@ func TestBatchesAreQueuedInTheOrderOfTheirChain(t *testing.T) {
 	var wg sync.WaitGroup
 	for _, number := range []uint64{5, 3, 4, 3, 2, 1, 5} {
 		wg.Go(func() {
-			c := codec.TopicCall{Op: codec.TopicChainedBatch, Number: number, Previous: number - 1}
+			c := wirefmt.TopicCall{Op: wirefmt.TopicChainedBatch, Number: number, Previous: number - 1}
 			for { // retry, because a batch's wait for its predecessor can time out on an overloaded machine
 				if _, err := n.ask("p", c, number); !errors.Is(err, unicast.ErrBusy) {
 					return
@@ -156,9 +161,9 @@ func TestLateKeptMessageOfAnEarlierInstanceIsMissed(t *testing.T) {
 		instance, stamp uint64
 		body            string
 	}{{7, 1, "first"}, {5, 3, "newest"}, {7, 2, "late"}} {
-		c := codec.TopicCall{Op: codec.TopicChainedBatch, From: m.instance, To: n.node.Instance(), Number: m.stamp}
-		head := codec.TopicHead{Topic: "t", Stamp: m.stamp}
-		batch := codec.AppendTopicBody(head.Append(c.Append(nil), 1), []byte(m.body))
+		c := wirefmt.TopicCall{Op: wirefmt.TopicChainedBatch, From: m.instance, To: n.node.Instance(), Number: m.stamp}
+		head := wirefmt.TopicHead{Topic: "t", Stamp: m.stamp}
+		batch := wirefmt.AppendTopicBody(head.Append(c.Append(nil), 1), []byte(m.body))
 		if _, err := n.serve(t.Context(), "p", batch); err != nil {
 			t.Fatal(err)
 		}

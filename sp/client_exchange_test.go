@@ -5,7 +5,9 @@ import (
 	"errors"
 	"testing"
 
+	"github.com/parley-mesh/parley/internal/auth/access"
 	"github.com/parley-mesh/parley/sp"
+	"github.com/parley-mesh/parley/test/tools/fakenode"
 )
 
 type receiver interface {
@@ -135,7 +137,7 @@ func TestJoin(t *testing.T) {
 	var all []*sp.Bus
 	for _, name := range []string{"a", "b", "c"} {
 		b := opened(t, sp.NewBus, sp.Config{})
-		_, err := b.Join(member{dir, name}, "chat")
+		_, err := b.Join(memberOf(dir, name), "chat")
 		must(t, err)
 		all = append(all, b)
 	}
@@ -160,7 +162,14 @@ func TestJoin(t *testing.T) {
 // A member is one node's view of a directory.
 type member struct {
 	*directory
+	*access.HostField
 	name string
+}
+
+func memberOf(d *directory, name string) member {
+	m := member{d, new(access.HostField), name}
+	fakenode.Name(m, name)
+	return m
 }
 
 func (m member) Name() string { return m.name }

@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/auth/access"
+	"github.com/parley-mesh/parley/internal/auth/pki"
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/sp/internal/wire"
 )
@@ -64,26 +66,20 @@ func TestErrorsMatch(t *testing.T) {
 	}
 }
 
-type identifiedDirectory struct {
-	Directory
-	id *identity.Identity
-}
-
-func (d identifiedDirectory) Identity() *identity.Identity { return d.id }
-
 func TestDirectoryIdentityUsesFullRecords(t *testing.T) {
 	dir := t.TempDir()
-	a, err := identity.NewAuthority("c", identity.AuthorityConfig{})
+	a, err := pki.NewAuthority("c", pki.AuthorityConfig{})
 	if err == nil {
-		_, err = a.Issue(dir, "a", identity.Leaf{})
+		_, err = a.Issue(dir, "a", pki.Leaf{})
 	}
 	id, loadErr := identity.Load(dir)
 	if err != nil || loadErr != nil {
 		t.Fatal(err, loadErr)
 	}
-	cfg, err := Config{}.withNodeOf(identifiedDirectory{id: id})
-	if err != nil || !cfg.TLS.DynamicRecordSizingDisabled {
-		t.Errorf("want a TLS config with DynamicRecordSizingDisabled; error: %v", err)
+	node := new(access.HostField)
+	access.HostOf(node).Identity = id
+	if !(Config{}).withNodeOf(node).TLS.DynamicRecordSizingDisabled {
+		t.Error("want a TLS config with DynamicRecordSizingDisabled")
 	}
 }
 

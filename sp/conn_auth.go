@@ -13,7 +13,6 @@ import (
 	"github.com/parley-mesh/parley/internal/auth/gate"
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/friend"
-	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/sp/internal/stream"
 )
 
@@ -95,23 +94,20 @@ func (set *settings) callIdentify(ctx context.Context, c ConnInfo) (name string,
 }
 
 // withNodeOf returns cfg with the binding, the router and the identity of the node behind dir. It omits the identity if
-// cfg has its own authentication, and fails if dir is a wrapper that hides the identity. A Plain cfg gets only the binding,
-// because routed connections would bypass the firewall that may be its only protection.
-func (cfg Config) withNodeOf(dir Directory) (Config, error) {
-	cfg.wired().Binding = wiring.BindingOf(dir)
+// cfg has its own authentication. A Plain cfg gets only the binding, because routed connections would bypass the
+// firewall that may be its only protection.
+func (cfg Config) withNodeOf(dir hosted) Config {
+	host := access.HostOf(dir)
+	cfg.wired().Binding = host.Binding
 	if cfg.Plain {
-		return cfg, nil
+		return cfg
 	}
-	cfg.wired().Router = wiring.RouterOf(dir)
-	if cfg.TLS != nil || cfg.Identify != nil {
-		return cfg, nil
+	cfg.wired().Router = host.Router
+	if host.Identity != nil && cfg.TLS == nil && cfg.Identify == nil {
+		cfg.Identity = host.Identity
+		cfg.TLS = stream.PrepareTLS(host.Identity.TLS())
 	}
-	id, err := access.IdentityOfDirectory(dir)
-	if id != nil {
-		cfg.Identity = id
-		cfg.TLS = stream.PrepareTLS(id.TLS())
-	}
-	return cfg, err
+	return cfg
 }
 
 var errForbidden = errors.New("the policy does not allow it")

@@ -11,6 +11,8 @@ import (
 	"testing"
 
 	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/auth/access"
+	"github.com/parley-mesh/parley/internal/auth/pki"
 	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/sp"
@@ -23,20 +25,21 @@ import (
 // certified returns a fakeCluster whose nodes have certificates from one CA.
 func certified(t *testing.T, names ...string) (w *fakeCluster, nodes []*fakeNode) {
 	t.Helper()
-	a, err := identity.NewAuthority("cluster", identity.AuthorityConfig{})
+	a, err := pki.NewAuthority("cluster", pki.AuthorityConfig{})
 	if err != nil {
 		t.Fatal(err)
 	}
 	w = newFakeCluster(t)
 	for _, name := range names {
 		dir := filepath.Join(t.TempDir(), name)
-		if _, err := a.Issue(dir, name, identity.Leaf{}); err != nil {
+		if _, err := a.Issue(dir, name, pki.Leaf{}); err != nil {
 			t.Fatal(err)
 		}
 		c := w.node(name)
 		if c.id, err = identity.Load(dir); err != nil {
 			t.Fatal(err)
 		}
+		access.HostOf(c).Identity = c.id
 		nodes = append(nodes, c)
 	}
 	return w, nodes
@@ -45,7 +48,7 @@ func certified(t *testing.T, names ...string) (w *fakeCluster, nodes []*fakeNode
 // revoke makes c reject the certificates of node.
 func (c *fakeNode) revoke(node string) {
 	c.t.Helper()
-	c.write(identity.FileRevoked, []byte("node:"+node))
+	c.write(pki.FileRevoked, []byte("node:"+node))
 }
 
 // write replaces a file in c's identity directory and reloads the identity.
@@ -172,7 +175,7 @@ func TestPolicyRestrictsFollowers(t *testing.T) {
 	t.Parallel()
 	_, nodes := certified(t, "a", "b", "c")
 	a, b, c := nodes[0], nodes[1], nodes[2]
-	a.write(identity.FilePolicy, []byte("node:b sp thing\nnode:* send *\n"))
+	a.write(pki.FilePolicy, []byte("node:b sp thing\nnode:* send *\n"))
 	var asked atomic.Int32
 	r := offerReplier(t, a, "thing", &asked, sp.Config{})
 	from := stock(t, rep.NewSocket)
@@ -188,7 +191,7 @@ func TestPolicyRestrictsFollowers(t *testing.T) {
 			return len(p) == 0 || p[0].Err == nil || !strings.Contains(p[0].Err.Error(), "the peer rejects this connection")
 		})
 	})
-	a.write(identity.FilePolicy, []byte("node:c sp thing\n"))
+	a.write(pki.FilePolicy, []byte("node:c sp thing\n"))
 	testwait.For(t, "b is disconnected", func() bool { return fb.Peers()[0].Err != nil })
 	if _, err := fc.Request(within(t, soon), nil); err != nil {
 		t.Error(err)
@@ -212,7 +215,7 @@ func TestPolicyRestrictsProviders(t *testing.T) {
 		_, err := f.Request(within(t, soon), nil)
 		return err == nil && honest.Load() > 0 && other.Load() > 0
 	})
-	b.write(identity.FilePolicy, []byte("node:a offer pay*\n"))
+	b.write(pki.FilePolicy, []byte("node:a offer pay*\n"))
 	refused := func() bool {
 		return slices.ContainsFunc(f.Peers(), func(p sp.PeerInfo) bool {
 			return p.Node == "c" && p.Err != nil && strings.Contains(p.Err.Error(), "the policy does not allow it: offer payments")
@@ -245,9 +248,10 @@ func TestPeersOfRemovedCAAreDisconnected(t *testing.T) {
 	_, others := certified(t, "b", "c")
 	a, b, c := former[0], w.node("b"), w.node("c")
 	b.id, c.id = others[0].id, others[1].id
+	access.HostOf(b).Identity, access.HostOf(c).Identity = b.id, c.id
 	authorities := func(c *fakeNode) []byte {
 		t.Helper()
-		text, err := os.ReadFile(filepath.Join(c.id.Dir(), identity.FileAuthority))
+		text, err := os.ReadFile(filepath.Join(c.id.Dir(), pki.FileAuthority))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -255,7 +259,7 @@ func TestPeersOfRemovedCAAreDisconnected(t *testing.T) {
 	}
 	before, after := authorities(a), authorities(b)
 	for _, node := range []*fakeNode{a, b, c} {
-		node.write(identity.FileAuthority, slices.Concat(before, after))
+		node.write(pki.FileAuthority, slices.Concat(before, after))
 	}
 	var asked atomic.Int32
 	r := offerReplier(t, b, "thing", &asked, sp.Config{})
@@ -265,7 +269,7 @@ func TestPeersOfRemovedCAAreDisconnected(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	b.write(identity.FileAuthority, after)
+	b.write(pki.FileAuthority, after)
 	testwait.For(t, "the peer is disconnected", func() bool { return r.Stats().Pipes == 1 })
 	testwait.For(t, "the peer cannot reconnect", func() bool { return errors.Is(fa.Peers()[0].Err, sp.ErrIdentity) })
 	if accepted := r.Stats().Accepted; accepted != 2 {

@@ -10,19 +10,15 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/auth/access"
+	"github.com/parley-mesh/parley/internal/protocol/valid"
 	"github.com/parley-mesh/parley/sp/internal/wire"
 )
 
-// Directory advertises this node's services and discovers those of other nodes. *cluster.Node implements it.
-//
-// Its methods must be safe for concurrent use. Only the iterator returned by Providers may block on the
-// network, because sockets call the other methods without a context.
-//
-// A wrapper around a *cluster.Node preserves the node's identity, and therefore its TLS settings and policy.
-// For this to work, the wrapper must do one of the following: forward the node's Identity method, forward
-// every Lookup and return or wrap its error, or forward every call to Providers with its context. Lookup and
-// Providers are called with the name "(probe)" to find the underlying node.
+// Directory advertises this node's services and discovers those of other nodes. Pass a *cluster.Node: only Parley can
+// implement the interface, so a socket always uses the node's certificate and policy.
 type Directory interface {
+	hosted
+
 	// Advertise publishes service at endpoint: a URL, or ":PORT" on this node's host.
 	Advertise(service, endpoint string) error
 	// Withdraw stops advertising service.
@@ -32,10 +28,11 @@ type Directory interface {
 	// Providers yields the endpoints of all live nodes that offer service. It yields the whole set immediately
 	// and after each change, until ctx is done or the directory is closed.
 	Providers(ctx context.Context, service string) iter.Seq[map[string]codec.Endpoint]
-	// Lookup returns the endpoint at which node offers service. If the node has failed, the error, or an error
-	// that it wraps, has a method NodeFailed() bool that returns true.
+	// Lookup returns the endpoint at which node offers service.
 	Lookup(node, service string) (codec.Endpoint, error)
 }
+
+type hosted = access.Hosted
 
 // ServiceName returns the service under which a name is advertised in a [Directory]. It has the form
 // NAME/ROLE, such as prices/pub, so several roles can share a name and a subscriber never connects to a
@@ -56,7 +53,7 @@ func ServiceName(name, role string) (string, error) {
 		return "", unknownRole(role)
 	}
 	service := name + "/" + role
-	if err := codec.ValidService(service); err != nil {
+	if err := valid.Service(service); err != nil {
 		return "", err
 	}
 	return service, nil
@@ -109,17 +106,17 @@ func (s *Socket) join(node Node, name string) (bound string, err error) {
 // advertisedEndpoint returns the endpoint to advertise in dir for a listener's bound address. The result is ":PORT" if
 // the address uses the cluster's default scheme, which is tls+tcp in a secured cluster and tcp otherwise. For
 // any other scheme, the result is a full URL.
-func advertisedEndpoint(dir Directory, bound string) string {
+func advertisedEndpoint(dir hosted, bound string) string {
 	scheme, hostport, _ := strings.Cut(bound, "://")
 	host, port, err := net.SplitHostPort(hostport)
 	if err != nil {
 		return bound
 	}
-	if secured := dir != nil && access.IsSecured(dir); secured == (scheme == schemeTLSTCP) {
+	if secured := access.HostOf(dir).Identity != nil; secured == (scheme == schemeTLSTCP) {
 		return ":" + port
 	}
-	if node := resolveDeps(dir).address; node != nil { // use the host at which other nodes reach this one
-		if own, _, err := net.SplitHostPort(node.Addr()); err == nil {
+	if access.HostOf(dir).Addr != nil { // use the host at which other nodes reach this one
+		if own, _, err := net.SplitHostPort(access.HostOf(dir).Addr()); err == nil {
 			host = own
 		}
 	}

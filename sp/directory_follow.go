@@ -17,7 +17,6 @@ import (
 type following struct {
 	s       *Socket
 	dir     Directory
-	deps    directoryDeps
 	cfg     Config // the socket's configuration, with the identity of dir
 	service string
 	node    string // if not empty, connect only to this node
@@ -27,7 +26,6 @@ type following struct {
 	warning *time.Timer
 	listed  bool // the Directory has yielded the providers at least once; guarded by Socket.mu
 
-	inCluster bool
 }
 
 // Follow connects in the background to all current and future providers of name; see [ServiceName].
@@ -61,22 +59,15 @@ func (s *Socket) follow(dir Directory, node, after, name string) error {
 	if s.isDraining() {
 		return callError("follow", service, ErrClosed)
 	}
-	cfg, err := s.cfg.withNodeOf(dir)
-	if err != nil {
-		return callError("follow", service, err)
-	}
+	cfg := s.cfg.withNodeOf(dir)
 	cfg.followed, cfg.wired().Service = name, service
-	f := &following{s: s, dir: dir, deps: resolveDeps(dir), inCluster: isCluster(dir), cfg: cfg, service: service, node: node, after: after}
+	f := &following{s: s, dir: dir, cfg: cfg, service: service, node: node, after: after}
 	f.ctx, f.end = context.WithCancelCause(s.dialCtx)
 	s.mu.Lock()
 	s.followings = append(s.followings, f)
 	s.mu.Unlock()
 	s.wg.Go(f.run)
 	return nil
-}
-
-func isCluster(dir Directory) bool {
-	return resolveDeps(dir).node != nil || access.IsCluster(dir)
 }
 
 func (f *following) run() {
@@ -152,10 +143,7 @@ func (known providers) reconcile(wanted map[string]codec.Endpoint, dial func(str
 }
 
 func (f *following) dial(node string, where codec.Endpoint) (drop func()) {
-	addr, err := parseURL(where.URL, false, f.cfg.TLS)
-	if f.cfg.Identity != nil || f.inCluster { // cluster members may advertise only tcp and tls+tcp addresses
-		addr, err = parseOffered(where.URL, f.cfg.TLS)
-	}
+	addr, err := parseOffered(where.URL, f.cfg.TLS) // members may advertise only tcp and tls+tcp addresses
 	if err != nil && f.cfg.Identity != nil && strings.HasPrefix(where.URL, schemeTCP+"://") {
 		err = &URLError{where.URL, "the provider offers it without TLS and cannot be authenticated; to connect anyway, dial the address directly"}
 	}
@@ -196,10 +184,7 @@ func (s *Socket) Offer(dir Directory, name string) (bound string, err error) {
 	if err != nil {
 		return "", err
 	}
-	cfg, err := s.cfg.withNodeOf(dir)
-	if err != nil {
-		return "", callError("offer", service, err)
-	}
+	cfg := s.cfg.withNodeOf(dir)
 	cfg.offered = name
 	url := cfg.scheme() + "://" + net.JoinHostPort(dir.BindHost(), "0")
 	addr, err := parseURL(url, true, cfg.TLS)
@@ -243,10 +228,6 @@ func (s *Socket) withdraw(which func() []*listener) (offered bool) {
 // isReplaced reports whether another socket on this node has since offered the same service. bound is the address of
 // the original listener.
 func (o offer) isReplaced(bound string) bool {
-	node := resolveDeps(o.dir).node
-	if node == nil {
-		return false
-	}
-	now, err := node.Lookup(node.Name(), o.service)
+	now, err := o.dir.Lookup(access.HostOf(o.dir).Name, o.service)
 	return err == nil && portOf(now.URL) != portOf(bound)
 }

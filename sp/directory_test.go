@@ -8,10 +8,14 @@ import (
 	"sync"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/auth/access"
+	"github.com/parley-mesh/parley/test/tools/fakenode"
 )
 
 // A directory is one node's in-memory [sp.Directory]. Tests add the entries of other nodes directly.
 type directory struct {
+	access.HostField
+
 	node string
 
 	mu       sync.Mutex
@@ -21,10 +25,12 @@ type directory struct {
 }
 
 func newDirectory(node string) *directory {
-	return &directory{
+	d := &directory{
 		node: node, services: make(map[string]map[string]codec.Endpoint), dead: make(map[string]bool),
 		changed: make(chan struct{}),
 	}
+	fakenode.Name(d, node)
+	return d
 }
 
 // set records that node offers service at url. An empty url removes the entry.

@@ -48,7 +48,7 @@
 //
 // # Service discovery
 //
-// A socket offers a name in a [Directory], such as a cluster node, and other sockets follow that name:
+// A socket offers a name on a cluster node, its [Directory], and other sockets follow that name:
 //
 //	_, err = rep.Offer(node, "shout")
 //	req, err := sp.FollowRequester(node, "shout", sp.Config{})

@@ -85,7 +85,7 @@ func ExampleBus_Join() {
 			log.Fatal(err)
 		}
 		defer bus.Close()
-		if _, err := bus.Join(member{dir, name}, "chat"); err != nil {
+		if _, err := bus.Join(memberOf(dir, name), "chat"); err != nil {
 			log.Fatal(err)
 		}
 		buses[name] = bus

@@ -10,11 +10,11 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/auth/access"
+	"github.com/parley-mesh/parley/internal/await"
 	"go.nanomsg.org/mangos/v3"
 	"go.nanomsg.org/mangos/v3/transport"
-
-	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/internal/await"
 )
 
 // Options for mangos sockets whose addresses are names; see [RegisterNames].
@@ -187,7 +187,7 @@ func noProviders(dir Directory, name, role, node string) error {
 			continue
 		}
 		if other == role {
-			e.Overdue = slices.Sorted(maps.Keys(selectProviders(resolveDeps(dir).overdue.Overdue(service), node, "")))
+			e.Overdue = slices.Sorted(maps.Keys(selectProviders(access.HostOf(dir).Overdue(service), node, "")))
 			continue
 		}
 		offered := providersNow(dir, service)
@@ -247,7 +247,7 @@ var errWildcardTLS = errors.New("a TLS endpoint is advertised by its address, bu
 func (l *namesListener) advertiseLocked(o offer, secure bool) error {
 	host := o.dir.BindHost()
 	ip := net.ParseIP(host)
-	if secure && resolveDeps(o.dir).address == nil && (host == "" || ip != nil && ip.IsUnspecified()) {
+	if secure && access.HostOf(o.dir).Addr == nil && (host == "" || ip != nil && ip.IsUnspecified()) {
 		return errWildcardTLS
 	}
 	l.hostport = net.JoinHostPort(host, "0")

@@ -10,11 +10,12 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"go.nanomsg.org/mangos/v3"
-
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/auth/access"
 	"github.com/parley-mesh/parley/sp"
+	"github.com/parley-mesh/parley/test/tools/fakenode"
+	"go.nanomsg.org/mangos/v3"
 )
 
 // A fakeCluster is a service directory that all its nodes share, so changes propagate immediately.
@@ -49,6 +50,7 @@ func (w *fakeCluster) set(node, service, url string, instance uint64) {
 // A fakeNode is one node's Directory, registered under a unique URL scheme.
 type fakeNode struct {
 	*fakeCluster
+	access.HostField
 	name         string
 	scheme       string
 	unregister   func()
@@ -58,13 +60,12 @@ type fakeNode struct {
 	id           *identity.Identity // nil disables authentication
 }
 
-func (c *fakeNode) Identity() *identity.Identity { return c.id }
-
 var schemes atomic.Int64
 
 func (w *fakeCluster) node(name string) *fakeNode {
 	w.t.Helper()
 	c := &fakeNode{fakeCluster: w, name: name, scheme: fmt.Sprintf("fake%d", schemes.Add(1)), ended: make(chan struct{})}
+	fakenode.Name(c, name)
 	c.instance = uint64(schemes.Load())
 	var err error
 	if c.unregister, err = sp.RegisterNames(c.scheme, c); err != nil {

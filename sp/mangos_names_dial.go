@@ -11,11 +11,11 @@ import (
 	"sync/atomic"
 	"time"
 
-	"go.nanomsg.org/mangos/v3"
-
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/auth/access"
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/sp/internal/queue"
+	"go.nanomsg.org/mangos/v3"
 )
 
 // namesDialer is a mangos dialer for a service name. The application's dialer, called the root, starts following the
@@ -127,7 +127,6 @@ var errNoProvider = errors.New("the provider has withdrawn or moved the name")
 type followedName struct {
 	root    *namesDialer // the application's dialer; its options apply to all providers
 	dir     Directory
-	deps    directoryDeps
 	service string
 	retry   await.Backoff
 
@@ -145,7 +144,7 @@ type followedName struct {
 
 func newFollowedName(root *namesDialer, dir Directory, service string, first bool) *followedName {
 	f := &followedName{
-		root: root, dir: dir, deps: resolveDeps(dir), service: service, retry: redial,
+		root: root, dir: dir, service: service, retry: redial,
 		idle: make(chan *namedPipe), first: make(chan *namedPipe, 1),
 	}
 	f.waits.Store(first)
@@ -184,10 +183,8 @@ func (f *followedName) run() {
 // joined returns this node's name if the socket also offers the service that it follows, and otherwise "". Such a
 // socket dials only nodes whose names sort later, so that each pair connects once.
 func (f *followedName) joined() string {
-	if node := f.deps.node; node != nil {
-		if sock, _ := f.root.names.offers.Load(offer{f.dir, f.service}); sock == f.root.sock {
-			return node.Name()
-		}
+	if sock, _ := f.root.names.offers.Load(offer{f.dir, f.service}); sock == f.root.sock {
+		return access.HostOf(f.dir).Name
 	}
 	return ""
 }

@@ -274,7 +274,7 @@ func (o *options) useDirectory(offered string) (dir Directory, secure bool, err 
 	defer o.mu.Unlock()
 	dir, err = o.directoryLocked()
 	if err == nil {
-		o.cfg, err = o.cfg.withNodeOf(dir)
+		o.cfg = o.cfg.withNodeOf(dir)
 	}
 	o.cfg.offered = offered
 	return dir, o.cfg.TLS != nil || o.cfg.Identity != nil, err

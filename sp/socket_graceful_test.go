@@ -13,28 +13,12 @@ import (
 	"github.com/parley-mesh/parley/sp"
 )
 
-// A neighbour is another node's view of a directory.
-type neighbour struct {
-	*directory
-	node string
-}
-
-func (n neighbour) Advertise(service, endpoint string) error {
-	n.set(n.node, service, "tcp://127.0.0.1"+endpoint)
-	return nil
-}
-
-func (n neighbour) Withdraw(service string) error {
-	n.set(n.node, service, "")
-	return nil
-}
-
 // A provider's graceful shutdown fails no request, even without resending.
 func TestProviderShutdownFailsNoRequests(t *testing.T) {
 	dir := newDirectory("here")
 	open := func(node string) *sp.Replier {
 		r := openReplier(t, sp.Config{})
-		if _, err := r.Offer(neighbour{dir, node}, "shout"); err != nil {
+		if _, err := r.Offer(memberOf(dir, node), "shout"); err != nil {
 			t.Fatal(err)
 		}
 		return r

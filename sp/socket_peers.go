@@ -9,6 +9,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/parley-mesh/parley/internal/auth/access"
 	"github.com/parley-mesh/parley/internal/await"
 )
 
@@ -72,7 +73,7 @@ func (s *Socket) overdueNodes() (nodes []PeerInfo) {
 	followings := slices.Clone(s.followings)
 	s.mu.Unlock()
 	for _, f := range followings {
-		overdue := selectProviders(f.deps.overdue.Overdue(f.service), f.node, f.after)
+		overdue := selectProviders(access.HostOf(f.dir).Overdue(f.service), f.node, f.after)
 		s.mu.Lock()
 		for d := range s.dialings {
 			if d.of == f {

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/auth/pki"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/sp"
 )
@@ -19,14 +20,14 @@ import (
 // certificates returns a function that creates a Config with a new certificate. All certificates come from one CA.
 func certificates(t *testing.T) func(lifetime time.Duration) sp.Config {
 	t.Helper()
-	a, err := identity.NewAuthority("cluster", identity.AuthorityConfig{})
+	a, err := pki.NewAuthority("cluster", pki.AuthorityConfig{})
 	if err != nil {
 		t.Fatal(err)
 	}
 	return func(lifetime time.Duration) sp.Config {
 		t.Helper()
 		dir := t.TempDir()
-		if _, err := a.Issue(dir, "a", identity.Leaf{Lifetime: lifetime}); err != nil {
+		if _, err := a.Issue(dir, "a", pki.Leaf{Lifetime: lifetime}); err != nil {
 			t.Fatal(err)
 		}
 		id, err := identity.Load(dir)
@@ -307,10 +308,10 @@ func TestPusherSendsDuringRenewal(t *testing.T) {
 	}{{45 * time.Minute, false}, {61 * time.Minute, false}, {45 * time.Minute, true}, {61 * time.Minute, true}} {
 		stuck := c.stuck
 		t.Run(fmt.Sprintf("%v, puller dials %v", stuck, c.pullerDials), simulated(func(t *testing.T) {
-			authority, err := identity.NewAuthority("c", identity.AuthorityConfig{})
+			authority, err := pki.NewAuthority("c", pki.AuthorityConfig{})
 			must(t, err)
 			dir := t.TempDir()
-			_, err = authority.Issue(dir, "a", identity.Leaf{Lifetime: time.Hour})
+			_, err = authority.Issue(dir, "a", pki.Leaf{Lifetime: time.Hour})
 			must(t, err)
 			id, err := identity.Load(dir)
 			must(t, err)
@@ -339,7 +340,7 @@ func TestPusherSendsDuringRenewal(t *testing.T) {
 			for n := byte(1); n <= 50; n++ {
 				must(t, push.Send(within(t, soon), []byte{n}, make([]byte, 64<<10)))
 				if n == 40 {
-					_, err = authority.Issue(dir, "a", identity.Leaf{Lifetime: 24 * time.Hour})
+					_, err = authority.Issue(dir, "a", pki.Leaf{Lifetime: 24 * time.Hour})
 					must(t, err)
 					_, err = id.Reload()
 					must(t, err)

@@ -222,7 +222,7 @@ func TestOffer(t *testing.T) {
 }
 
 func TestCloseKeepsAnotherSocketsOffer(t *testing.T) {
-	dir := member{newDirectory("here"), "here"}
+	dir := memberOf(newDirectory("here"), "here")
 	former, latter := openReplier(t, sp.Config{}), openReplier(t, sp.Config{})
 	for _, r := range []*sp.Replier{former, latter} {
 		if _, err := r.Offer(dir, "shout"); err != nil {

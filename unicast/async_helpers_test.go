@@ -13,6 +13,7 @@ import (
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/net/flush"
+	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/unicast"
 )
@@ -22,7 +23,6 @@ type grouped struct{ *directory }
 
 func (d grouped) Generation(any) *atomic.Uint64 { return &d.w.generation }
 func (d grouped) InGroup(string) bool           { return strings.HasPrefix(d.name, "w") }
-func (d grouped) Groups() map[string][]string   { return nil }
 
 func (d grouped) GroupsChanged() <-chan struct{} {
 	d.w.mu.Lock()
@@ -134,7 +134,7 @@ func byRequest(_ testing.TB, ctx context.Context, m *unicast.Messenger, to, body
 		defer cancel()
 		var member string
 		reply, err := m.Request(ctx, to, "t", []byte(body), append(optionsOf(o), unicast.ReportNode(&member))...)
-		if !codec.IsGroup(to) {
+		if !protocol.IsGroup(to) {
 			member = ""
 		}
 		result.Complete(reply, member, err, nil)

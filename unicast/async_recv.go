@@ -5,10 +5,10 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/monitor/meter"
 	"github.com/parley-mesh/parley/internal/net/flush"
 	"github.com/parley-mesh/parley/internal/protocol"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/sp"
 	"github.com/parley-mesh/parley/unicast/internal/once"
@@ -18,7 +18,7 @@ import (
 
 // start offers a call to its handler if that is a Starter. It sets e.isPending if the Starter accepts the call, and
 // otherwise has no effect.
-func (m *Messenger) start(e *execution, env *codec.Envelope, in *sp.Inbound) {
+func (m *Messenger) start(e *execution, env *wirefmt.Envelope, in *sp.Inbound) {
 	if in != nil && e.job != nil && protocol.IsReserved(env.Topic) {
 		m.startReserved(e, env, in)
 		return
@@ -49,7 +49,7 @@ func (m *Messenger) start(e *execution, env *codec.Envelope, in *sp.Inbound) {
 			p.answerPanic(recover())
 		}
 	}()
-	msg.fill(env, in)
+	m.fill(msg, env, in)
 	if !starter.Start(p, msg, b) {
 		e.isPending = false
 		m.handling.Add(-1)
@@ -59,7 +59,7 @@ func (m *Messenger) start(e *execution, env *codec.Envelope, in *sp.Inbound) {
 }
 
 // startReserved is like start, but for a job on a reserved topic.
-func (m *Messenger) startReserved(e *execution, env *codec.Envelope, in *sp.Inbound) {
+func (m *Messenger) startReserved(e *execution, env *wirefmt.Envelope, in *sp.Inbound) {
 	found, _ := m.groups.limiters.Load(env.Topic)
 	reserved, _ := found.(reservedSlots)
 	if reserved.start == nil {
@@ -70,7 +70,7 @@ func (m *Messenger) startReserved(e *execution, env *codec.Envelope, in *sp.Inbo
 	}
 }
 
-func (m *Messenger) newPending(e *execution, env *codec.Envelope, later wiring.Later) *pendingMessage {
+func (m *Messenger) newPending(e *execution, env *wirefmt.Envelope, later wiring.Later) *pendingMessage {
 	p := &pendingMessage{m: m, e: e, env: *env, later: later}
 	p.env.Body, e.isPending = nil, true
 	m.noteHandler()
@@ -82,7 +82,7 @@ func (m *Messenger) newPending(e *execution, env *codec.Envelope, later wiring.L
 type pendingMessage struct {
 	m        *Messenger
 	e        *execution
-	env      codec.Envelope // without the body
+	env      wirefmt.Envelope // without the body
 	later    wiring.Later
 	span     meter.Span
 	answered atomic.Bool // prevents a second answer if Start panics after handing p off
@@ -121,7 +121,7 @@ func (p *pendingMessage) Deadline() time.Time { return p.e.Until }
 func (p *pendingMessage) answerPanic(v any) {
 	text := p.m.reportPanic(&p.env, nil, v)
 	if !p.answered.Swap(true) {
-		p.answer(once.Answer{Status: codec.StatusHandlerPanic, Text: text}, nil)
+		p.answer(once.Answer{Status: wirefmt.StatusHandlerPanic, Text: text}, nil)
 	}
 }
 
@@ -135,7 +135,7 @@ func (p *pendingMessage) answer(a once.Answer, b *flush.Batch) {
 		p.later.Drop()
 		return
 	}
-	r := codec.Reply{ID: env.ID, Status: a.Status, Text: a.Text, Body: a.Body}
+	r := wirefmt.Reply{ID: env.ID, Status: a.Status, Text: a.Text, Body: a.Body}
 	if job := p.e.job; job != nil {
 		r.Room = uint16(1 + job.slots.Capacity(job.roundTrip))
 	}

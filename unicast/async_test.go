@@ -16,7 +16,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/auth/pki"
 	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/net/flush"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
@@ -480,7 +480,7 @@ func TestStarterRespectsPolicyRoutesAndMiddleware(t *testing.T) {
 		expect(ctx, nil, 3, 0)
 
 		policy := func(text string) {
-			write(t, filepath.Join(d.id.Dir(), identity.FilePolicy), text)
+			write(t, filepath.Join(d.id.Dir(), pki.FilePolicy), text)
 			if _, err := d.id.Reload(); err != nil {
 				t.Fatal(err)
 			}

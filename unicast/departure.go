@@ -5,23 +5,20 @@ import (
 	"errors"
 	"time"
 
+	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/internal/await"
-	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/unicast/internal/peer"
 )
 
-var (
-	_ wiring.RecipientChecker = messengerAPI{}
-	_ wiring.Shedder          = messengerAPI{}
-)
-
+// Mailbox returns the current instance of node. ok reports whether that instance has a mailbox, or withdrew it at
+// most withdrawnWithin ago.
 func (a messengerAPI) Mailbox(ctx context.Context, node string, withdrawnWithin time.Duration) (instance uint64, ok bool) {
-	m := a.m
+	m := a.Messenger
 	ep, err := m.dir.Lookup(node, ServiceRep)
 	var listed time.Time
-	if err != nil && m.deps.instances != nil {
+	if err != nil {
 		// If a node has a large certificate, its endpoints do not fit in the gossip metadata and arrive later.
-		listed = m.deps.instances.AwaitServices(ctx, node)
+		listed = m.dir.AwaitServices(ctx, node)
 		ep, err = m.dir.Lookup(node, ServiceRep)
 	}
 	if err == nil {
@@ -31,8 +28,10 @@ func (a messengerAPI) Mailbox(ctx context.Context, node string, withdrawnWithin 
 	return instanceOf(err), time.Since(withdrawn) <= withdrawnWithin && !withdrawn.Before(listed)
 }
 
+// IsLeaving reports whether a send failed with err because the instance is shutting down or has left, and whether
+// the instance may have handled the message nevertheless.
 func (a messengerAPI) IsLeaving(ctx context.Context, node string, instance uint64, err error) (leaving, mayBeHandled bool) {
-	m := a.m
+	m := a.Messenger
 	if errors.As(err, new(*RemoteError)) {
 		return false, true
 	}
@@ -43,19 +42,23 @@ func (a messengerAPI) IsLeaving(ctx context.Context, node string, instance uint6
 	}
 	// These errors do not distinguish a crash from a graceful leave, and can arrive before the leave announcement.
 	isUnclear := errors.Is(err, peer.ErrReplaced) || errors.Is(err, ErrWrongNode) || isCall && failure.Op == "ping"
-	hasLeft := m.deps.instances != nil && m.deps.instances.HasLeft(ctx, node, instance, isUnclear)
+	hasLeft := m.dir.HasLeft(ctx, node, instance, isUnclear)
 	return hasLeft || m.hasWithdrawn(node, instance), mayBeHandled
 }
 
+// IsDeclined reports whether a request failed with err because the node has no handler for it, or because its
+// handler returned an error.
 func (messengerAPI) IsDeclined(err error) bool {
 	return errors.Is(err, ErrNoListener) || errors.As(err, new(*RemoteError)) && !errors.Is(err, context.DeadlineExceeded)
 }
 
+// NotSent returns the error of a send to node with the outcome NotDelivered.
 func (messengerAPI) NotSent(node string, cause error) error {
 	return &Error{Op: "send", Node: node, Outcome: NotDelivered, Err: cause}
 }
 
-func (a messengerAPI) Timeout() time.Duration { return a.m.cfg.Timeout }
+// Timeout returns the timeout of a call without a deadline.
+func (a messengerAPI) Timeout() time.Duration { return a.cfg.Timeout }
 
 func (m *Messenger) hasWithdrawn(node string, instance uint64) bool {
 	_, err := m.dir.Lookup(node, ServiceRep)
@@ -67,8 +70,8 @@ func (m *Messenger) hasWithdrawn(node string, instance uint64) bool {
 }
 
 func instanceOf(err error) uint64 {
-	if about := wiring.NodeInstance(nil); errors.As(err, &about) {
-		return about.NodeInstance()
+	if lookup, ok := errors.AsType[*cluster.LookupError](err); ok {
+		return lookup.Instance
 	}
 	return 0
 }

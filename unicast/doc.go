@@ -49,11 +49,11 @@
 // Every error from a call is an [*Error] with an [Outcome]:
 //
 //   - [NotDelivered]: the handler has not received the message and never will. It is safe to retry.
-//   - [Handled]: the handler received the message and returned an error. A [Failure] adds a code to that
+//   - [HandlerFailed]: the handler received the message and returned an error. A [Failure] adds a code to that
 //     error.
 //   - [Unknown]: the message may have been handled, for example after a timeout or a crash of the receiver.
 //
-// A call to an unknown node fails immediately with the error from the [Directory]. So does a call to a node
+// A call to an unknown node fails immediately with cluster.ErrUnknownNode. So does a call to a node
 // that left, failed or withdrew its endpoints more than Config.RestartWait ago. Two exceptions cover nodes
 // that are still joining:
 //   - A call waits for an unknown node from which a message has just arrived.
@@ -71,13 +71,13 @@
 //   - After NotDelivered, the next member is tried immediately. The call fails when its context is done, or
 //     when every member lacks a handler or forbids the message.
 //   - After Unknown, only an [Idempotent] message is retried, on at most one other member.
-//   - After Handled, the message is not sent to another member.
+//   - After HandlerFailed, the message is not sent to another member.
 //
 // A member whose handler fails five times in a row while another member succeeds receives no messages for 1 to
 // 30 seconds, like a circuit breaker. A [Failure] does not count toward this. A member that hangs is paused
 // in the same way after three timeouts in a row.
 //
-// A call to an empty group fails immediately with the Directory's error. Calls that were already waiting wait
+// A call to an empty group fails immediately with cluster.ErrEmptyGroup. Calls that were already waiting wait
 // up to Config.RestartWait for a new member.
 //
 // Messages to a group are unordered. Push and [Accepted] sends return once a member has started handling the
@@ -106,9 +106,9 @@
 //
 // # Authentication
 //
-// Nodes authenticate each other if the Directory has an Identity, as a *cluster.Node with a certificate does.
+// Nodes authenticate each other if the node has an identity.
 // Connections then use mutual TLS 1.3 (mTLS), and [Message].Proven is true. A message whose sender does not
-// match the connection's certificate is rejected. Without an Identity, Message.From is not verified.
+// match the connection's certificate is rejected. Without an identity, Message.From is not verified.
 //
 // Nothing is sent to a peer that fails to authenticate, even through a relay; the call fails with
 // [ErrIdentity]. If a different node responds at the peer's address, the call waits up to Config.RestartWait
@@ -128,14 +128,14 @@
 //
 // # Connections
 //
-// A Messenger advertises [ServiceRep] and [ServicePull] in its Directory, and looks up its peers there. With a
-// *cluster.Node, connections go through the peer's gossip port; if the peer is a leaf, the peer opens them.
+// A Messenger advertises [ServiceRep] and [ServicePull] as services of its node, and looks up those of its peers.
+// Connections go through the peer's gossip port; if the peer is a leaf, the peer opens them.
 // The Messenger keeps one connection of each kind per peer, opened on first use. Large messages, streams and
 // batches from other packages each use an additional connection, so that they do not block small calls. A
 // connection is closed when it is idle, or when the peer is gone or has changed its address.
 //
 // A failed dial is retried with exponential backoff, from 100 ms up to 2 s, as long as a Send or Request is
-// waiting and the Directory lists the peer. Push and Ping give up after one dial and the relays have failed.
+// waiting and the peer is a live member. Push and Ping give up after one dial and the relays have failed.
 //
 // A peer that has been silent for [Config].Heartbeat receives a liveness check. After three heartbeat
 // intervals, its connections are closed and their calls are retried, because TCP can take minutes to detect a
@@ -149,13 +149,9 @@
 // cancellations like any other. Meanwhile, the Messenger keeps trying the direct route, and switches back when
 // it works. [ReportVia] and [Message].Via report the relay, and [RelayOff] disables relaying.
 //
-// With certificates, TLS is end-to-end, so the relay can only delay or drop the connection. Relays are cluster
-// members, so a Messenger with a different kind of Directory has none.
+// With certificates, TLS is end-to-end, so the relay can only delay or drop the connection.
 //
-// # Reserved topics and deprecated names
+// # Reserved topics
 //
-// Topics that start with '$' are reserved for packages such as broadcast, outbox and rekey.
-//
-// Names marked Deprecated are required by the interfaces of other Parley packages. The comment of each gives the
-// alternative for applications.
+// Topics that start with '$' are reserved for packages such as broadcast and outbox.
 package unicast

@@ -11,8 +11,9 @@ import (
 	"strings"
 	"unicode"
 
-	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/messaging/pattern"
+	"github.com/parley-mesh/parley/internal/protocol/valid"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/sp"
@@ -23,9 +24,9 @@ import (
 type Outcome uint8
 
 const (
-	NotDelivered Outcome = iota // the handler has not received the message and never will
-	Unknown                     // the message may have been handled, or may still be; includes any timeout after it was written
-	Handled                     // the handler ran, and returned an error or an unusable reply
+	NotDelivered  Outcome = iota // the handler has not received the message and never will
+	Unknown                      // the message may have been handled, or may still be; includes any timeout after it was written
+	HandlerFailed                // the handler ran, and returned an error or an unusable reply
 )
 
 // String returns "NOT DELIVERED", "UNKNOWN" or "HANDLER FAILED".
@@ -33,7 +34,7 @@ func (o Outcome) String() string {
 	switch o {
 	case NotDelivered:
 		return "NOT DELIVERED"
-	case Handled:
+	case HandlerFailed:
 		return "HANDLER FAILED"
 	}
 	return "UNKNOWN"
@@ -48,14 +49,14 @@ type Error struct {
 	URL     string  // the receiver's endpoint, if known
 	Outcome Outcome // whether the message was handled
 
-	// Err is the cause: an error from Directory.Lookup, a sentinel error of this package, *RemoteError,
+	// Err is the cause: an error from cluster.Node.Lookup, a sentinel error of this package, *RemoteError,
 	// *codec.LimitError, *codec.NameError, or a context or network error.
 	Err error
 }
 
 func (e *Error) Error() string {
 	node := e.Node
-	if codec.ValidTarget(node) != nil {
+	if valid.Target(node) != nil {
 		node = strconv.QuoteToASCII(node)
 	}
 	s := "unicast: " + e.Op + " to " + node
@@ -166,7 +167,7 @@ func reason(err error) string {
 // Failure is an application error with a code that the caller can act on.
 //
 // A [Handler] or [StreamHandler] returns a *Failure, or an error that wraps one. On the caller's side,
-// errors.As finds a copy inside the [*RemoteError], and the Outcome is [Handled]. If a handler returns the
+// errors.As finds a copy inside the [*RemoteError], and the Outcome is [HandlerFailed]. If a handler returns the
 // error from a call of its own, that call's Failure is propagated.
 //
 // A caller that runs a version without Failure sees the code and text in RemoteError.Text.
@@ -197,7 +198,7 @@ func (f *Failure) Is(target error) bool {
 //
 // This encoding works everywhere, because replies, stream resets, relays and recorded results all carry the
 // error text. The code is query-escaped; text= and detail= are unpadded base64url. text= is omitted when the message
-// before the trailer is "code: text". The limits below keep the total within codec.MaxText.
+// before the trailer is "code: text". The limits below keep the total within wirefmt.MaxText.
 const (
 	failureMark      = wiretext.FailureMark
 	maxFailureCode   = 64
@@ -226,7 +227,7 @@ func errorText(err error) string {
 		trailer += " text=" + base64.RawURLEncoding.EncodeToString([]byte(text))
 	}
 	trailer += detail + "]"
-	return printable(message, codec.MaxText-len(trailer)) + trailer
+	return printable(message, wirefmt.MaxText-len(trailer)) + trailer
 }
 
 // parseErrorText reverses errorText. A text without a valid trailer is returned as it is.
@@ -257,7 +258,7 @@ func handlerError(node, topic, text string) *RemoteError {
 	return e
 }
 
-// printable replaces the control characters that package codec forbids in text, and truncates s to limit bytes.
+// printable replaces the control characters that the wire format forbids in text, and truncates s to limit bytes.
 func printable(s string, limit int) string {
 	s = strings.Map(func(r rune) rune {
 		if unicode.IsControl(r) && r != '\t' && r != '\n' {
@@ -270,19 +271,19 @@ func printable(s string, limit int) string {
 
 // EncodeHandlerError converts a handler's error to the status and text that represent it in a reply. A
 // rejection (see [IsRejection]) is encoded as an ordinary handler error.
-func (messengerAPI) EncodeHandlerError(err error) (codec.Status, string) {
+func (messengerAPI) EncodeHandlerError(err error) (wirefmt.Status, string) {
 	if IsRejection(err) || !errors.Is(err, ErrNoResult) {
-		return codec.StatusHandlerError, errorText(err)
+		return wirefmt.StatusHandlerError, errorText(err)
 	}
-	return statusOf(context.Background(), new(codec.Envelope), err), errorText(err)
+	return statusOf(context.Background(), new(wirefmt.Envelope), err), errorText(err)
 }
 
 // DecodeHandlerError converts a status and text from EncodeHandlerError back to an outcome and an error. The
 // node and topic identify the handler that failed.
-func (messengerAPI) DecodeHandlerError(node, topic string, status codec.Status, text string) (Outcome, error) {
-	if status != codec.StatusHandlerError && status != codec.StatusTimeout {
-		status = codec.StatusForgotten // the handler received the message, so the outcome must not be NotDelivered
+func (messengerAPI) DecodeHandlerError(node, topic string, status wirefmt.Status, text string) (Outcome, error) {
+	if status != wirefmt.StatusHandlerError && status != wirefmt.StatusTimeout {
+		status = wirefmt.StatusForgotten // the handler received the message, so the outcome must not be NotDelivered
 	}
-	_, e := outcome(&codec.Envelope{To: node, Topic: topic}, &codec.Reply{Status: status, Text: text})
+	_, e := outcome(&wirefmt.Envelope{To: node, Topic: topic}, &wirefmt.Reply{Status: status, Text: text})
 	return e.Outcome, e.Err
 }

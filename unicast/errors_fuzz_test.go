@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/internal/testutil/fuzzing"
 )
 
@@ -18,8 +18,8 @@ func FuzzErrorText(f *testing.F) {
 	fuzzing.Add(f, strings.Repeat("é", 99), strings.Repeat("\x00\xff", 3000), make([]byte, maxFailureDetail))
 	f.Fuzz(func(t *testing.T, code, text string, detail []byte) {
 		travel := func(err error) (string, *Failure) {
-			b, _ := (&codec.Reply{Status: codec.StatusHandlerError, Text: errorText(err)}).Append(nil)
-			reply, _ := codec.ParseReply(b, 0)
+			b, _ := (&wirefmt.Reply{Status: wirefmt.StatusHandlerError, Text: errorText(err)}).Append(nil)
+			reply, _ := wirefmt.ParseReply(b, 0)
 			return parseErrorText(reply.Text)
 		}
 		if _, got := parseErrorText(text); got != nil && strings.ContainsAny(got.Error(), "\x1b\r") {

@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -37,7 +38,7 @@ func TestFailureReachesTheCaller(t *testing.T) {
 		}
 		for _, from := range []*unicast.Messenger{m, there} {
 			for _, topic := range []string{"bare", "bare", "wrapped", "nested"} { // the second call is a duplicate
-				check(wantFailure(t, from.Send(within(t), "node2", topic, nil, unicast.Key(topic)), unicast.Handled))
+				check(wantFailure(t, from.Send(within(t), "node2", topic, nil, unicast.Key(topic)), unicast.HandlerFailed))
 			}
 		}
 		s, err := m.Stream(within(t), "node2", "")
@@ -49,8 +50,8 @@ func TestFailureReachesTheCaller(t *testing.T) {
 		// Check the wire format that every release reads, for a message and for its duplicate.
 		for range 2 {
 			reply := rawRequest(t, w.url("node2", unicast.ServiceRep),
-				&codec.Envelope{Kind: codec.KindSend, ID: codec.NewID(7, 1), From: "x", To: "node2", Topic: "bare"})
-			if reply.Status != codec.StatusHandlerError || reply.Text != "not_found: no order 7 [failure code=not_found detail=AAH_]" {
+				&wirefmt.Envelope{Kind: codec.KindSend, ID: wirefmt.NewID(7, 1), From: "x", To: "node2", Topic: "bare"})
+			if reply.Status != wirefmt.StatusHandlerError || reply.Text != "not_found: no order 7 [failure code=not_found detail=AAH_]" {
 				t.Errorf("got reply %+v, want a handler error with the encoded failure", reply)
 			}
 		}

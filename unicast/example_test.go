@@ -15,10 +15,17 @@ import (
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// node returns a stand-in for a *cluster.Node. The package example uses real nodes.
-func node(name string) unicast.Directory { return exampleWorld.node(name) }
-
-var exampleWorld = newWorld()
+// node starts a node that joins the seeds.
+func node(name string, seeds ...string) *cluster.Node {
+	n, err := cluster.Start(cluster.Config{Name: name, Bind: "127.0.0.1:0", Logger: silent})
+	if err == nil {
+		_, err = n.Bootstrap(context.Background(), seeds...)
+	}
+	if err != nil {
+		log.Fatal(err)
+	}
+	return n
+}
 
 // Two nodes form a cluster, and one calls the other by name. They would normally run in separate processes.
 func Example() {
@@ -61,7 +68,9 @@ func Example() {
 
 // The Outcome of an error reports whether it is safe to retry.
 func ExampleError() {
-	depot, err := unicast.Listen(node("depot"), unicast.NewMux(), unicast.Config{Logger: silent})
+	depotNode := node("depot")
+	defer depotNode.Close()
+	depot, err := unicast.Listen(depotNode, unicast.NewMux(), unicast.Config{Logger: silent})
 	if err != nil {
 		fmt.Println(err)
 		return
@@ -69,7 +78,7 @@ func ExampleError() {
 	defer depot.Close()
 
 	err = depot.Send(context.Background(), "deopt", "parcel", nil)
-	fmt.Println(err)
+	fmt.Println("unknown node:", errors.Is(err, cluster.ErrUnknownNode))
 
 	err = depot.Send(context.Background(), "depot", "parcel", nil)
 	var failure *unicast.Error
@@ -77,7 +86,7 @@ func ExampleError() {
 		fmt.Println("safe to send again:", errors.Is(err, unicast.ErrNoListener))
 	}
 	// Output:
-	// unicast: send to deopt: unknown node (NOT DELIVERED)
+	// unknown node: true
 	// safe to send again: true
 }
 
@@ -91,13 +100,17 @@ func ExampleStream() {
 		}
 		return s.Send(ctx, fmt.Appendf(nil, "%d bytes from %s", n, s.Node()))
 	}))
-	archive, err := unicast.Listen(node("archive"), mux, unicast.Config{Logger: silent})
+	archiveNode := node("archive")
+	defer archiveNode.Close()
+	archive, err := unicast.Listen(archiveNode, mux, unicast.Config{Logger: silent})
 	if err != nil {
 		fmt.Println(err)
 		return
 	}
 	defer archive.Close()
-	camera, err := unicast.Listen(node("camera"), unicast.NewMux(), unicast.Config{Logger: silent})
+	cameraNode := node("camera", archiveNode.Addr())
+	defer cameraNode.Close()
+	camera, err := unicast.Listen(cameraNode, unicast.NewMux(), unicast.Config{Logger: silent})
 	if err != nil {
 		fmt.Println(err)
 		return
@@ -105,6 +118,9 @@ func ExampleStream() {
 	defer camera.Close()
 
 	ctx := context.Background()
+	if err := archiveNode.WaitForNode(ctx, "camera", unicast.ServiceRep); err != nil {
+		fmt.Println(err)
+	}
 	s, err := camera.Stream(ctx, "archive", "count")
 	if err != nil {
 		fmt.Println(err)
@@ -125,7 +141,9 @@ func ExampleStream() {
 // An Inbox queues incoming messages, so that a program can receive them in a loop instead of a handler.
 func ExampleInbox() {
 	inbox := unicast.NewInbox(100, 1<<20)
-	mail, err := unicast.Listen(node("desk"), inbox, unicast.Config{Logger: silent})
+	deskNode := node("desk")
+	defer deskNode.Close()
+	mail, err := unicast.Listen(deskNode, inbox, unicast.Config{Logger: silent})
 	if err != nil {
 		fmt.Println(err)
 		return

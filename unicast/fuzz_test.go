@@ -16,6 +16,7 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/protocol"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/internal/testutil/fuzzing"
 	"github.com/parley-mesh/parley/sp"
 	"github.com/parley-mesh/parley/unicast/internal/once"
@@ -38,7 +39,7 @@ func (nowhere) Providers(ctx context.Context, _ string) iter.Seq[map[string]code
 
 // FuzzReceive feeds untrusted input to both endpoints.
 func FuzzReceive(f *testing.F) {
-	seed := func(e codec.Envelope) {
+	seed := func(e wirefmt.Envelope) {
 		b, err := e.Append(nil)
 		if err != nil {
 			f.Fatal(err)
@@ -48,17 +49,17 @@ func FuzzReceive(f *testing.F) {
 		fuzzing.Add(f, append(b, 0))
 	}
 	for kind := codec.KindPush; kind <= codec.KindBroadcast; kind++ {
-		seed(codec.Envelope{Kind: kind, ID: codec.NewID(1, uint64(kind)), From: "x", To: "node1", ToInstance: 42, Topic: "a", Body: []byte("b")})
+		seed(wirefmt.Envelope{Kind: kind, ID: wirefmt.NewID(1, uint64(kind)), From: "x", To: "node1", ToInstance: 42, Topic: "a", Body: []byte("b")})
 	}
-	seed(codec.Envelope{Kind: codec.KindRequest, ID: codec.NewID(2, 1), From: "x", To: "node1", Topic: "panic"})
-	seed(codec.Envelope{Kind: codec.KindRequest, ID: codec.NewID(2, 2), From: "x", To: "node1", Topic: "$reserved"})
-	seed(codec.Envelope{Kind: codec.KindRequest, ID: codec.NewID(2, 3), From: "x", To: "node1", Timeout: 1, Topic: "error"})
-	seed(codec.Envelope{Kind: codec.KindSend, ID: codec.NewID(2, 4), From: "x", To: "node2"})
-	seed(codec.Envelope{Kind: codec.KindSend, ID: codec.NewID(2, 5), From: "x", To: "node1", Body: make([]byte, 200)})
+	seed(wirefmt.Envelope{Kind: codec.KindRequest, ID: wirefmt.NewID(2, 1), From: "x", To: "node1", Topic: "panic"})
+	seed(wirefmt.Envelope{Kind: codec.KindRequest, ID: wirefmt.NewID(2, 2), From: "x", To: "node1", Topic: "$reserved"})
+	seed(wirefmt.Envelope{Kind: codec.KindRequest, ID: wirefmt.NewID(2, 3), From: "x", To: "node1", Timeout: 1, Topic: "error"})
+	seed(wirefmt.Envelope{Kind: codec.KindSend, ID: wirefmt.NewID(2, 4), From: "x", To: "node2"})
+	seed(wirefmt.Envelope{Kind: codec.KindSend, ID: wirefmt.NewID(2, 5), From: "x", To: "node1", Body: make([]byte, 200)})
 	fuzzing.Add(f, []byte("hello"))
 	fuzzing.Add(f, []byte{})
 
-	m, err := Listen(nowhere{}, nil, Config{MaxMessage: 100, Logger: slog.New(slog.NewTextHandler(io.Discard, nil))})
+	m, err := ListenOn(nowhere{}, nil, Config{MaxMessage: 100, Logger: slog.New(slog.NewTextHandler(io.Discard, nil))})
 	if err != nil {
 		f.Fatal(err)
 	}
@@ -79,7 +80,7 @@ func FuzzReceive(f *testing.F) {
 		m.seen, m.keys = once.Seen{}, once.Keys{} // an earlier input may have had this id or key
 		m.seen.Start(time.Now())
 		in := sp.Inbound{Body: b, Remote: &net.TCPAddr{}}
-		env, parseErr := codec.ParseEnvelope(b, m.cfg.maxReserved())
+		env, parseErr := wirefmt.ParseEnvelope(b, m.cfg.maxReserved())
 		if env.Extras.Accept || isJob(&env) && env.Kind == codec.KindPush {
 			return // such a message is acknowledged first and handled in another goroutine
 		}
@@ -96,7 +97,7 @@ func FuzzReceive(f *testing.F) {
 			}
 			t.Errorf("%s: the handler got a message of the wrong kind %v", endpoint, handled.Kind)
 		}
-		var first *codec.Reply
+		var first *wirefmt.Reply
 		for again := range 2 {
 			handled = nil
 			raw := m.onRequest(context.Background(), in)
@@ -107,18 +108,18 @@ func FuzzReceive(f *testing.F) {
 			if raw == nil {
 				continue
 			}
-			reply, err := codec.ParseReply(raw, m.cfg.MaxMessage)
+			reply, err := wirefmt.ParseReply(raw, m.cfg.MaxMessage)
 			if err != nil {
 				t.Fatalf("the node's own reply does not parse: %v", err)
 			}
-			if id, ok := codec.EnvelopeID(b); reply.ID != id || !ok && reply.Status != codec.StatusMalformed {
+			if id, ok := wirefmt.EnvelopeID(b); reply.ID != id || !ok && reply.Status != wirefmt.StatusMalformed {
 				t.Errorf("got reply %+v, want one for message %v", reply, id)
 			}
 			if again > 0 && !reflect.DeepEqual(*first, reply) {
 				t.Errorf("got reply %+v, but %+v for the duplicate", *first, reply)
 			}
 			first = &reply
-			if (reply.Status == codec.StatusOK || reply.Status == codec.StatusHandlerError) && handled == nil && again == 0 &&
+			if (reply.Status == wirefmt.StatusOK || reply.Status == wirefmt.StatusHandlerError) && handled == nil && again == 0 &&
 				env.Kind != codec.KindPing && env.Topic != protocol.TopicCancel && env.Topic != protocol.TopicStream {
 				t.Errorf("got reply %+v although no handler ran", reply)
 			}
@@ -130,7 +131,7 @@ func FuzzReceive(f *testing.F) {
 		// A duplicate costs less than a new message, so each run uses a new instance.
 		fresh := sp.Inbound{Body: bytes.Clone(b), Remote: in.Remote}
 		fuzzing.Allocs(t, len(b), func() {
-			if _, ok := codec.EnvelopeID(b); ok {
+			if _, ok := wirefmt.EnvelopeID(b); ok {
 				instance++
 				binary.BigEndian.PutUint64(fresh.Body[4:], instance)
 			}

@@ -9,7 +9,6 @@ import (
 	"maps"
 	"math/rand/v2"
 	"net"
-	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -17,6 +16,8 @@ import (
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/protocol"
+	"github.com/parley-mesh/parley/internal/protocol/valid"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/unicast/internal/jobs"
 )
@@ -64,7 +65,7 @@ func (m *Messenger) Watch(ctx context.Context, group string) iter.Seq[Group] {
 	g := &m.groups
 	group = withAt(group)
 	return func(yield func(Group) bool) {
-		if g.dir == nil || codec.ValidGroup(group) != nil {
+		if valid.Group(group) != nil {
 			// The error is permanent, so there is nothing to watch.
 			yield(g.snapshot(group))
 			return
@@ -72,7 +73,7 @@ func (m *Messenger) Watch(ctx context.Context, group string) iter.Seq[Group] {
 		var last Group
 		for first := true; ; first = false {
 			changed := g.dir.GroupsChanged()
-			present, err := await.Fetched(ctx, g.m.deps.fetcher, group, func() (Group, error) {
+			present, err := await.Fetched(ctx, g.dir, group, func() (Group, error) {
 				s := g.snapshot(group)
 				return s, s.err
 			})
@@ -95,7 +96,7 @@ func (m *Messenger) Watch(ctx context.Context, group string) iter.Seq[Group] {
 // DrainGroup waits until no handler is running for a message to group, specified as "workers" or "@workers".
 // Call it after the node has left the group. Do not call it from one of those handlers.
 func (m *Messenger) DrainGroup(ctx context.Context, group string) error {
-	count := m.groups.countersOf(&codec.Job{Group: withAt(group)})
+	count := m.groups.countersOf(&wirefmt.Job{Group: withAt(group)})
 	backoff := await.Backoff{Min: time.Millisecond, Max: 100 * time.Millisecond}
 	for count.active.Load() > 0 {
 		if !backoff.Sleep(ctx) {
@@ -109,15 +110,7 @@ func (m *Messenger) DrainGroup(ctx context.Context, group string) error {
 // Tag groups appear only after their first message.
 func (m *Messenger) GroupStats() map[string]GroupStats {
 	g, all := &m.groups, make(map[string]GroupStats)
-	if g.dir == nil {
-		return all
-	}
-	var names []string
-	if own := m.deps.ownGroups; own != nil {
-		names = own.OwnGroups()
-	} else {
-		names = slices.Collect(maps.Keys(g.dir.Groups()))
-	}
+	names := g.dir.OwnGroups()
 	for group := range g.counters.Range {
 		names = append(names, group.(string))
 	}
@@ -125,7 +118,7 @@ func (m *Messenger) GroupStats() map[string]GroupStats {
 		if _, done := all[group]; done || !g.dir.InGroup(group) {
 			continue
 		}
-		c := g.countersOf(&codec.Job{Group: group})
+		c := g.countersOf(&wirefmt.Job{Group: group})
 		stats := GroupStats{Running: int(c.running.Load()), Handled: c.handled.Load(), Failed: c.failed.Load(), Rejected: c.rejected.Load()}
 		stats.addLimits(m.handler, group, make(map[*Slots]bool))
 		all[group] = stats
@@ -136,7 +129,7 @@ func (m *Messenger) GroupStats() map[string]GroupStats {
 // GroupStatsOf fetches the [Messenger.GroupStats] of another node. It returns the errors of
 // [Messenger.Request], including [ErrNoListener] if the node runs a version without group support.
 func (m *Messenger) GroupStatsOf(ctx context.Context, node string) (map[string]GroupStats, error) {
-	reply, err := m.RequestReserved(ctx, node, protocol.TopicGroupStats, nil)
+	reply, err := messengerAPI{m}.RequestReserved(ctx, node, protocol.TopicGroupStats, nil)
 	if err != nil {
 		return nil, err
 	}
@@ -153,7 +146,7 @@ type jobSpec struct {
 	topic      string        // the application's topic, which determines the slots that the job uses on the member
 	isUnlisted bool          // the member need not have entered the group
 	timeout    time.Duration // if positive, limits the member's handler from when the member receives the job
-	position   uint8         // the job's position in the start order; see codec.Job.Place
+	position   uint8         // the job's position in the start order; see wirefmt.Job.Place
 }
 
 // groups sends and receives jobs, which are messages addressed to a group. It performs the I/O, while package jobs
@@ -161,7 +154,7 @@ type jobSpec struct {
 // sender's requests to reserve slots on a member).
 type groups struct {
 	m      *Messenger
-	dir    wiring.GroupDirectory // nil if the Directory does not support groups
+	dir    directory
 	sender *jobs.Sender
 	cache  groupCache
 
@@ -174,15 +167,12 @@ type groups struct {
 }
 
 var (
-	errNoGroups     = errors.New("this node's Directory does not support groups")
 	errOwnerOfNode  = errors.New("the Owner option requires a group, such as @workers")
 	errKeyNeedsNode = errors.New("each member remembers only its own idempotency keys; also set an owner, or send to a node")
 )
 
 func (g *groups) init(m *Messenger) {
-	g.m = m
-	g.dir = m.deps.groups
-	g.cache.enabled = g.dir != nil && m.deps.generation != nil
+	g.m, g.dir = m, m.dir
 	// Each ticket is an outstanding call, so limit tickets to leave most of Config.InFlight and Config.MaxConnections
 	// for messages.
 	g.tickets.perSender = m.cfg.InFlight / 4
@@ -196,16 +186,13 @@ func (g *groups) init(m *Messenger) {
 }
 
 // list returns the members of group that advertise ServiceRep, in random order, or an error if there are none. If names
-// is not empty, it replaces the Directory's member list. If the list may be incomplete, it is returned along with
+// is not empty, it replaces the group's members. If the list may be incomplete, it is returned along with
 // await.ErrNotFetched.
 func (g *groups) list(group string, names []string) (members []jobs.Member, err error) {
-	if err := codec.ValidGroup(group); err != nil {
+	if err := valid.Group(group); err != nil {
 		return nil, err
 	}
 	if len(names) == 0 {
-		if g.dir == nil {
-			return nil, errNoGroups
-		}
 		names, err = g.dir.GroupMembers(group)
 	}
 	incomplete := err
@@ -226,10 +213,10 @@ func (g *groups) list(group string, names []string) (members []jobs.Member, err 
 	return members, incomplete
 }
 
-// awaitList is like list, but waits for the Directory to fetch missing membership data. A list that is still incomplete
+// awaitList is like list, but waits for the node to fetch missing membership data. A list that is still incomplete
 // is not an error.
 func (g *groups) awaitList(ctx context.Context, group string) ([]jobs.Member, error) {
-	members, err := await.Fetched(ctx, g.m.deps.fetcher, group, func() ([]jobs.Member, error) { return g.list(group, nil) })
+	members, err := await.Fetched(ctx, g.dir, group, func() ([]jobs.Member, error) { return g.list(group, nil) })
 	if len(members) == 0 {
 		return nil, err
 	}
@@ -239,9 +226,6 @@ func (g *groups) awaitList(ctx context.Context, group string) ([]jobs.Member, er
 func withAt(group string) string { return "@" + strings.TrimPrefix(group, "@") }
 
 func (g *groups) snapshot(group string) Group {
-	if !g.cache.enabled {
-		return g.takeSnapshot(group)
-	}
 	changed := g.dir.GroupsChanged() // must precede the listing, or a concurrent change would be missed
 	s, found := g.cache.get(changed, group)
 	if !found {
@@ -260,18 +244,16 @@ func (g *groups) takeSnapshot(group string) Group {
 	// Overdue nodes are those whose group membership was not fetched in time. Collect them before listing, or a node
 	// that responds in between would be missing from both sets.
 	overdue := make(map[string]error)
-	maps.Copy(overdue, g.m.deps.overdue.Overdue(group))
+	maps.Copy(overdue, g.dir.Overdue(group))
 	members, err := g.list(group, nil)
 	// Collect them again to include nodes that became overdue during the listing.
-	maps.Copy(overdue, g.m.deps.overdue.Overdue(group))
+	maps.Copy(overdue, g.dir.Overdue(group))
 	return newGroup(group, members, overdue, err)
 }
 
 type groupCache struct {
-	enabled bool // set if GroupsChanged also signals changes in the results of Lookup
-
 	mu      sync.RWMutex
-	changed <-chan struct{}  // identifies the cluster state; the Directory returns a new channel after each change
+	changed <-chan struct{}  // identifies the cluster state; the node returns a new channel after each change
 	groups  map[string]Group // keyed by name without the '@'
 }
 

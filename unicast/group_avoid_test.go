@@ -17,7 +17,7 @@ func TestJobStopsAvoidingWhenNoOtherMemberIsReachable(t *testing.T) {
 			w := newWorld()
 			front := w.listen(t, "front", nil, unicast.Config{})
 			avoided := w.listen(t, "avoided", echo, unicast.Config{})
-			if err := avoided.Reserve("$job", func(context.Context, string, []byte) ([]byte, error) { return nil, nil }); err != nil {
+			if err := friend.Of(avoided).Reserve("$job", func(context.Context, string, []byte) ([]byte, error) { return nil, nil }); err != nil {
 				t.Fatal(err)
 			}
 			if err := w.node("unreachable").Advertise(unicast.ServiceRep, ":1"); err != nil {

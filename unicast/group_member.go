@@ -7,6 +7,7 @@ import (
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/limit/overload"
 	"github.com/parley-mesh/parley/internal/protocol"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/sp"
@@ -17,7 +18,7 @@ import (
 // recheckSlots is how often a waiting job or slot reservation checks whether the Limiter has replaced its Slots.
 const recheckSlots = 250 * time.Millisecond
 
-func isJob(env *codec.Envelope) bool { return env.Extras.Job.Group != "" }
+func isJob(env *wirefmt.Envelope) bool { return env.Extras.Job.Group != "" }
 
 // runningJob is a job that this member has admitted. It is also the context value that describes it to its handler.
 type runningJob struct {
@@ -51,7 +52,7 @@ func jobOf(ctx context.Context) *runningJob {
 }
 
 // slotsFor returns the slots that limit job j, or nil if there is no limit. topic is the topic of its envelope.
-func (g *groups) slotsFor(j *codec.Job, topic string) *jobs.Slots {
+func (g *groups) slotsFor(j *wirefmt.Job, topic string) *jobs.Slots {
 	if !protocol.IsReserved(topic) {
 		return g.m.handlerSlots(j.Group, topic).unwrap()
 	}
@@ -63,8 +64,8 @@ func (g *groups) slotsFor(j *codec.Job, topic string) *jobs.Slots {
 
 // serves reports whether this node currently accepts job j as a member of its group. topic is the topic of its
 // envelope.
-func (g *groups) serves(j *codec.Job, topic string) bool {
-	return j.Unlisted && protocol.IsReserved(topic) || g.dir != nil && g.dir.InGroup(j.Group)
+func (g *groups) serves(j *wirefmt.Job, topic string) bool {
+	return j.Unlisted && protocol.IsReserved(topic) || g.dir.InGroup(j.Group)
 }
 
 // servingFor returns a context that is canceled when jobs from the given sender on topic must stop waiting for slots.
@@ -79,7 +80,7 @@ func (g *groups) servingFor(from, topic string) context.Context {
 
 func notAMember(group string) string { return "it is not a member of " + group }
 
-func (g *groups) remainingCapacity(env *codec.Envelope) uint16 {
+func (g *groups) remainingCapacity(env *wirefmt.Envelope) uint16 {
 	j := &env.Extras.Job
 	if j.Group == "" || env.Topic == protocol.TopicLine {
 		// 0 means "not reported", so a real capacity is sent as capacity+1.
@@ -90,7 +91,7 @@ func (g *groups) remainingCapacity(env *codec.Envelope) uint16 {
 
 // admit gives a job its slot, and records that in e. It returns false and the answer if it rejects the job, or has
 // started it in the background.
-func (g *groups) admit(e *execution, env *codec.Envelope, in *sp.Inbound) (_ once.Answer, ok bool) {
+func (g *groups) admit(e *execution, env *wirefmt.Envelope, in *sp.Inbound) (_ once.Answer, ok bool) {
 	m, j := g.m, &env.Extras.Job
 	job := &runningJob{group: j.Group, roundTrip: jobs.BoundRTT(j.RTT)}
 	job.count = g.countersOf(j)
@@ -98,14 +99,14 @@ func (g *groups) admit(e *execution, env *codec.Envelope, in *sp.Inbound) (_ onc
 	defer job.count.active.Add(-1)
 	if !g.serves(j, env.Topic) {
 		// The sender's member list is out of date. It tries another member.
-		return m.reject(env, codec.StatusBusy, notAMember(j.Group)), false
+		return m.reject(env, wirefmt.StatusBusy, notAMember(j.Group)), false
 	}
 	job.slots = g.slotsFor(j, env.Topic)
 	background := env.Kind == codec.KindPush || env.Extras.Accept
 	if background {
 		// The reply is sent before the handler runs, so check now that the topic has a handler.
 		h, s, text := m.checkTopic(env, in)
-		if s != codec.StatusOK {
+		if s != wirefmt.StatusOK {
 			return m.reject(env, s, text), false
 		}
 		if _, queues := h.(*Inbox); queues {
@@ -117,7 +118,7 @@ func (g *groups) admit(e *execution, env *codec.Envelope, in *sp.Inbound) (_ onc
 		}
 	}
 	if job.slots != nil {
-		if s, text := g.takeSlot(e, job.slots, env, in); s != codec.StatusOK {
+		if s, text := g.takeSlot(e, job.slots, env, in); s != wirefmt.StatusOK {
 			job.count.rejected.Add(1)
 			return m.reject(env, s, text), false
 		}
@@ -132,7 +133,7 @@ func (g *groups) admit(e *execution, env *codec.Envelope, in *sp.Inbound) (_ onc
 }
 
 // handlerContext returns the context for the handler of env.
-func (e *execution) handlerContext(env *codec.Envelope) context.Context {
+func (e *execution) handlerContext(env *wirefmt.Envelope) context.Context {
 	if env.Extras.Job.Place > 0 && protocol.IsReserved(env.Topic) {
 		// The handler of an outbox job can free its slot early, before its result is written to disk.
 		return wiring.WithJobSlot(e, &e.job.heldSlot)
@@ -146,7 +147,7 @@ func (job *runningJob) begin() {
 }
 
 // finish counts the result of a job that has begun, and frees its slot.
-func (job *runningJob) finish(env *codec.Envelope, a once.Answer) {
+func (job *runningJob) finish(env *wirefmt.Envelope, a once.Answer) {
 	var took time.Duration
 	if job.slots != nil {
 		took = time.Since(job.begun)
@@ -155,20 +156,20 @@ func (job *runningJob) finish(env *codec.Envelope, a once.Answer) {
 	job.count.active.Add(-1)
 }
 
-func (g *groups) takeSlot(e *execution, slots *jobs.Slots, env *codec.Envelope, in *sp.Inbound) (codec.Status, string) {
+func (g *groups) takeSlot(e *execution, slots *jobs.Slots, env *wirefmt.Envelope, in *sp.Inbound) (wirefmt.Status, string) {
 	j := &env.Extras.Job
 	if isTooLate(slots, env) {
 		slots.Release(jobs.TicketID{From: env.From, Number: j.Ticket}, 1)
 		err := limitError(slots, overload.ErrShed)
 		g.m.noteIfShed(j.Group, env.Topic, err)
-		return codec.StatusBusy, err.Error()
+		return wirefmt.StatusBusy, err.Error()
 	}
 	a, admitted := slots.Admit(jobs.TicketID{From: env.From, Number: j.Ticket}, j.Place, j.RTT)
 	if !admitted {
-		return codec.StatusBusy, ""
+		return wirefmt.StatusBusy, ""
 	}
 	if a.Granted == nil {
-		return codec.StatusOK, ""
+		return wirefmt.StatusOK, ""
 	}
 	detachWithBody(env, in)
 	return g.awaitSlot(e, slots, a, env)
@@ -176,7 +177,7 @@ func (g *groups) takeSlot(e *execution, slots *jobs.Slots, env *codec.Envelope, 
 
 // awaitSlot waits for the slot of a prefetched job, which was admitted before a slot was free. It rejects the job as
 // soon as the job cannot start, so that the sender can try another member or report NotDelivered.
-func (g *groups) awaitSlot(e *execution, slots *jobs.Slots, a jobs.Admission, env *codec.Envelope) (codec.Status, string) {
+func (g *groups) awaitSlot(e *execution, slots *jobs.Slots, a jobs.Admission, env *wirefmt.Envelope) (wirefmt.Status, string) {
 	arrived := time.Now()
 	left := e.Until.Sub(arrived)
 	if isSheddable(env) {
@@ -196,7 +197,7 @@ func (g *groups) awaitSlot(e *execution, slots *jobs.Slots, a jobs.Admission, en
 		s, text := g.mayStillBegin(e, env, arrived)
 		select {
 		case <-a.Granted:
-			if s != codec.StatusOK {
+			if s != wirefmt.StatusOK {
 				slots.Finish(0)
 			} else if env.Extras.TTL > 0 {
 				env.Extras.TTL = max(env.Extras.TTL-time.Since(arrived), 1)
@@ -204,12 +205,12 @@ func (g *groups) awaitSlot(e *execution, slots *jobs.Slots, a jobs.Admission, en
 			return s, text
 		default:
 		}
-		if s == codec.StatusOK && (time.Until(until) <= 0 || g.slotsReplaced(slots, env)) {
+		if s == wirefmt.StatusOK && (time.Until(until) <= 0 || g.slotsReplaced(slots, env)) {
 			// Return the job to its sender, because another member may start it sooner.
-			s = codec.StatusBusy
+			s = wirefmt.StatusBusy
 		}
 		// GiveUp fails if the job has just been granted a slot. The next iteration handles that case.
-		if s != codec.StatusOK && slots.GiveUp(a) {
+		if s != wirefmt.StatusOK && slots.GiveUp(a) {
 			return s, text
 		}
 		check.Reset(min(time.Until(until), recheckSlots))
@@ -218,7 +219,7 @@ func (g *groups) awaitSlot(e *execution, slots *jobs.Slots, a jobs.Admission, en
 
 // waitLimit returns how long a prefetched job may wait for its slot. left is the time available before the caller's
 // deadline.
-func waitLimit(env *codec.Envelope, a jobs.Admission, left time.Duration) time.Duration {
+func waitLimit(env *wirefmt.Envelope, a jobs.Admission, left time.Duration) time.Duration {
 	rtt := jobs.BoundRTT(env.Extras.Job.RTT)
 	limit := left - 2*rtt // leave time for a rejection to reach the caller, or the outcome would be Unknown
 	if env.Extras.TTL > 0 {
@@ -234,40 +235,40 @@ func waitLimit(env *codec.Envelope, a jobs.Admission, left time.Duration) time.D
 	return min(limit, jobs.PrefetchTimeout(rtt))
 }
 
-func (g *groups) mayStillBegin(e *execution, env *codec.Envelope, arrived time.Time) (codec.Status, string) {
+func (g *groups) mayStillBegin(e *execution, env *wirefmt.Envelope, arrived time.Time) (wirefmt.Status, string) {
 	switch j := &env.Extras.Job; {
 	case g.servingFor(env.From, env.Topic).Err() != nil:
-		return codec.StatusClosing, ""
+		return wirefmt.StatusClosing, ""
 	case !g.serves(j, env.Topic):
-		return codec.StatusBusy, notAMember(j.Group)
+		return wirefmt.StatusBusy, notAMember(j.Group)
 	case env.Extras.TTL > 0 && time.Since(arrived) >= env.Extras.TTL:
-		return codec.StatusBusy, wiretext.Expired
+		return wirefmt.StatusBusy, wiretext.Expired
 	case e.Err() != nil:
-		return codec.StatusBusy, "not started before the deadline"
+		return wirefmt.StatusBusy, "not started before the deadline"
 	}
-	return codec.StatusOK, ""
+	return wirefmt.StatusOK, ""
 }
 
-func (g *groups) slotsReplaced(slots *jobs.Slots, env *codec.Envelope) bool {
+func (g *groups) slotsReplaced(slots *jobs.Slots, env *wirefmt.Envelope) bool {
 	return slots != g.background.unwrap() && slots != g.slotsFor(&env.Extras.Job, env.Topic)
 }
 
-func (g *groups) runInBackground(job *runningJob, item backlogItem) codec.Status {
+func (g *groups) runInBackground(job *runningJob, item backlogItem) wirefmt.Status {
 	m := g.m
 	job.begin()
 	// item.gate is nil if Shutdown started after the job was admitted.
 	if item.gate != nil {
 		if m.tasks.Start(func() {
-			a := once.Answer{Status: codec.StatusHandlerPanic} // counted if the handler calls runtime.Goexit
+			a := once.Answer{Status: wirefmt.StatusHandlerPanic} // counted if the handler calls runtime.Goexit
 			defer item.gate.Leave()
 			defer func() { job.finish(&item.env, a) }()
 			a.Status, a.Text, a.Body = m.handle(context.WithValue(m.ctx, jobKey{}, job), &item.env, item.in)
 			m.reportUnawaited(&item.env, a.Status, a.Text)
 		}) {
-			return codec.StatusOK
+			return wirefmt.StatusOK
 		}
 		item.gate.Leave()
 	}
-	job.finish(&item.env, once.Answer{Status: codec.StatusClosing})
-	return m.countResult(&item.env, codec.StatusClosing)
+	job.finish(&item.env, once.Answer{Status: wirefmt.StatusClosing})
+	return m.countResult(&item.env, wirefmt.StatusClosing)
 }

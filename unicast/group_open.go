@@ -7,12 +7,13 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/unicast/internal/jobs"
 )
 
 // pingMember pings the member env.To. Unless awaitDial is set, it waits at most connectWait for a connection.
-func (g *groups) pingMember(c *callState, env *codec.Envelope, awaitDial bool) (r memberCall) {
+func (g *groups) pingMember(c *callState, env *wirefmt.Envelope, awaitDial bool) (r memberCall) {
 	if !awaitDial || g.isSelf(env.To) {
 		g.send(c, env, &r)
 		return r
@@ -26,7 +27,7 @@ func (g *groups) pingMember(c *callState, env *codec.Envelope, awaitDial bool) (
 
 // ping pings the members of a group in random order until one responds, and sets env.To to that member. If none
 // responds, a second round waits for slow connections and uses relays.
-func (g *groups) ping(c *callState, env *codec.Envelope) (failure *Error) {
+func (g *groups) ping(c *callState, env *wirefmt.Envelope) (failure *Error) {
 	members, err := g.awaitList(c.ctx, env.To)
 	if err != nil {
 		return notDelivered("", err)
@@ -70,7 +71,7 @@ func (g *groups) openStream(ctx context.Context, group, topic string) (s *Stream
 		for _, w := range members {
 			// Ping first to skip dead members. Opening a stream to one would have the outcome Unknown, which prevents
 			// failover.
-			r := g.pingMember(c, &codec.Envelope{Kind: codec.KindPing, From: m.name, To: w.Name}, awaitDial)
+			r := g.pingMember(c, &wirefmt.Envelope{Kind: codec.KindPing, From: m.name, To: w.Name}, awaitDial)
 			if r.failure != nil {
 				failure = notDelivered(r.failure.URL, r.failure.Err)
 			} else {

@@ -149,8 +149,8 @@ type reservedSlots struct {
 // function.
 func (a messengerAPI) ReserveSlots(topic string, l Limiter, start wiring.JobStarter) {
 	if l == nil {
-		a.m.groups.limiters.Delete(topic)
+		a.groups.limiters.Delete(topic)
 	} else {
-		a.m.groups.limiters.Store(topic, reservedSlots{l, start})
+		a.groups.limiters.Store(topic, reservedSlots{l, start})
 	}
 }

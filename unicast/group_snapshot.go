@@ -96,7 +96,7 @@ func (g *Group) appendOwners(owners []string, key string, n int) []string {
 
 // Err returns the reason why keys have no owner, or nil:
 //
-//   - cluster.ErrEmptyGroup, or the error from Directory.Lookup if no member has a Messenger.
+//   - cluster.ErrEmptyGroup, or the error from cluster.Node.Lookup if no member has a Messenger.
 //   - cluster.ErrNotFetched if there may be members that are not known yet, because this node has only just
 //     joined its cluster or has reached none of its seeds.
 //   - *codec.NameError, cluster.ErrClosed.

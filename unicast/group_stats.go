@@ -6,8 +6,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/protocol"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/internal/wiring"
 )
 
@@ -28,12 +28,12 @@ type groupCounters struct {
 }
 
 // record counts the result of a handler. It returns the duration to add to the slot statistics, or 0 for none.
-func (c *groupCounters) record(s codec.Status, took time.Duration) time.Duration {
+func (c *groupCounters) record(s wirefmt.Status, took time.Duration) time.Duration {
 	switch s {
-	case codec.StatusOK:
+	case wirefmt.StatusOK:
 		c.handled.Add(1)
 		return max(took, time.Microsecond)
-	case codec.StatusBusy, codec.StatusNoHandler, codec.StatusClosing, codec.StatusForbidden:
+	case wirefmt.StatusBusy, wirefmt.StatusNoHandler, wirefmt.StatusClosing, wirefmt.StatusForbidden:
 		c.rejected.Add(1)
 	default:
 		c.failed.Add(1)
@@ -43,27 +43,27 @@ func (c *groupCounters) record(s codec.Status, took time.Duration) time.Duration
 
 // handlerStatus returns the status under which a reply is counted. Outbox jobs are special, because some of their
 // failures are reported in the body of a successful reply.
-func handlerStatus(env *codec.Envelope, s codec.Status, reply []byte) codec.Status {
-	if s != codec.StatusOK || env.Topic != protocol.TopicOutboxJob {
+func handlerStatus(env *wirefmt.Envelope, s wirefmt.Status, reply []byte) wirefmt.Status {
+	if s != wirefmt.StatusOK || env.Topic != protocol.TopicOutboxJob {
 		return s
 	}
-	switch result, err := codec.ParseOutboxResult(reply); {
-	case err != nil, result.State == codec.AttemptHandled:
+	switch result, err := wirefmt.ParseOutboxResult(reply); {
+	case err != nil, result.State == wirefmt.AttemptHandled:
 		return s
-	case result.State == codec.AttemptFailed, result.State == codec.AttemptLost:
-		return codec.StatusHandlerError
+	case result.State == wirefmt.AttemptFailed, result.State == wirefmt.AttemptLost:
+		return wirefmt.StatusHandlerError
 	}
-	return codec.StatusBusy
+	return wirefmt.StatusBusy
 }
 
 // countersOf returns the counters for the group of j. Only groups that this node has been in get an entry, so that
 // senders cannot grow the map.
-func (g *groups) countersOf(j *codec.Job) *groupCounters {
+func (g *groups) countersOf(j *wirefmt.Job) *groupCounters {
 	c, ok := g.counters.Load(j.Group)
 	switch {
 	case ok && !j.Unlisted:
 		// This node is in the group, or has been.
-	case j.Unlisted || g.dir == nil || !g.dir.InGroup(j.Group):
+	case j.Unlisted || !g.dir.InGroup(j.Group):
 		// Return throwaway counters, so that the job is not counted.
 		return new(groupCounters)
 	default:

@@ -31,6 +31,8 @@ type Message struct {
 	Expires time.Time // when its TTL expires, by the local clock; zero if it has none
 
 	Remote net.Addr // the peer's address; nil if this node sent it
+
+	messageFriend
 }
 
 // Handler handles the messages that a Messenger receives. It must not call Close or Shutdown on that
@@ -58,7 +60,7 @@ type Message struct {
 //   - after Config.HandleTimeout;
 //   - when the message's [TTL] expires while it is waiting for a slot;
 //   - when the caller cancels the call;
-//   - when the Directory reports that the sender's instance is gone.
+//   - when the member list reports that the sender's instance is gone.
 //
 // A broken connection does not cancel the context, because a retry can collect the result over a new
 // connection. The handler of a query (parley.AskAll) outlives its caller: once it has started, only
@@ -70,7 +72,7 @@ type Message struct {
 // modify it after returning, because it is cached for retries. The cache holds up to 8 MiB per sender, or 64
 // KiB per sender once all senders together use 64 MiB.
 //
-// If the handler returns an error, the sender receives up to 4 KiB of its text with the Outcome [Handled].
+// If the handler returns an error, the sender receives up to 4 KiB of its text with the Outcome [HandlerFailed].
 // Return a [Failure] to add a code. Some errors have a different Outcome:
 //
 //   - An error that matches [ErrNoListener] or [ErrBusy] rejects the message, with the Outcome [NotDelivered].

@@ -11,13 +11,15 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/friend"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/sp"
 )
 
 // Only a handler wrapped in Borrow gets a borrowed body, however the message is routed to it.
 func TestOnlyBorrowHandlersGetBorrowedBodies(t *testing.T) {
-	m, err := Listen(nowhere{}, nil, Config{Logger: slog.New(slog.NewTextHandler(io.Discard, nil))})
+	m, err := ListenOn(nowhere{}, nil, Config{Logger: slog.New(slog.NewTextHandler(io.Discard, nil))})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -41,7 +43,7 @@ func TestOnlyBorrowHandlersGetBorrowedBodies(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if err := m.Reserve("$own", func(_ context.Context, _ string, b []byte) ([]byte, error) {
+	if err := friend.Of(m).Reserve("$own", func(_ context.Context, _ string, b []byte) ([]byte, error) {
 		body = b
 		return nil, nil
 	}); err != nil {
@@ -61,7 +63,7 @@ func TestOnlyBorrowHandlersGetBorrowedBodies(t *testing.T) {
 		m.handler = row.h
 		for _, kind := range []codec.Kind{codec.KindPush, codec.KindSend} {
 			seq++
-			env := codec.Envelope{Kind: kind, ID: codec.NewID(7, seq), From: "x", To: "node1", Topic: row.topic, Body: []byte("body")}
+			env := wirefmt.Envelope{Kind: kind, ID: wirefmt.NewID(7, seq), From: "x", To: "node1", Topic: row.topic, Body: []byte("body")}
 			frame, err = env.Append(nil)
 			if err != nil {
 				t.Fatal(err)
@@ -110,12 +112,12 @@ func TestBodiesAreNotOverwritten(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), testwait.Limit)
 		defer cancel()
 		cluster := newStaticCluster()
-		there, err := Listen(cluster.node("node2"), h, Config{})
+		there, err := ListenOn(cluster.node("node2"), h, Config{})
 		if err != nil {
 			t.Fatal(err)
 		}
 		defer there.Close()
-		m, err := Listen(cluster.node("node1"), nil, Config{})
+		m, err := ListenOn(cluster.node("node1"), nil, Config{})
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -155,19 +155,22 @@ func (r *routes[H]) remove(pattern string) bool {
 }
 
 func (r *routes[H]) find(topic string) H {
+	h, _ := r.match(topic)
+	return h
+}
+
+func (r *routes[H]) match(topic string) (best H, chosen string) {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
 	if h, ok := r.exact[topic]; ok {
-		return h
+		return h, topic
 	}
-	var best H
-	chosen := ""
 	for pattern, h := range r.wildcards {
 		if grammar.Match(pattern, topic) && (chosen == "" || grammar.Compare(pattern, chosen) < 0) {
 			best, chosen = h, pattern
 		}
 	}
-	return best
+	return best, chosen
 }
 
 func (r *routes[H]) tableLocked(pattern string) map[string]H {

@@ -7,8 +7,8 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/protocol"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 	"github.com/parley-mesh/parley/internal/text/suggest"
 	"github.com/parley-mesh/parley/internal/wiring"
@@ -52,18 +52,37 @@ func destination(h Handler, group, topic string) (Handler, error) {
 	return nil, noListener(topic)
 }
 
-func (m *Messenger) checkTopic(env *codec.Envelope, in *sp.Inbound) (h Handler, s codec.Status, text string) {
+// PatternOf returns the pattern under which the innermost Mux behind h routes a message or a stream. It is "*" if there
+// is no Mux, and "" if there is no route. PatternOf does not use its receiver.
+func (messengerAPI) PatternOf(h any, topic string, isStream bool) (pattern string) {
+	for pattern = "*"; ; {
+		switch x := h.(type) {
+		case *Mux:
+			if isStream {
+				h, pattern = x.streams.match(topic)
+			} else {
+				h, pattern = x.handlers.match(topic)
+			}
+		case wrapper:
+			h = x.Unwrap()
+		default:
+			return pattern
+		}
+	}
+}
+
+func (m *Messenger) checkTopic(env *wirefmt.Envelope, in *sp.Inbound) (h Handler, s wirefmt.Status, text string) {
 	defer func() {
 		if v := recover(); v != nil {
-			s, text = codec.StatusNoHandler, fmt.Sprint("CheckTopic panicked: ", v)
+			s, text = wirefmt.StatusNoHandler, fmt.Sprint("CheckTopic panicked: ", v)
 			m.quiet.Error("handler panicked", slog.String("topic", env.Topic), slog.String("err", text))
 		}
 	}()
 	h, err := destination(m.handler, env.Extras.Job.Group, env.Topic)
 	if err != nil {
-		return nil, codec.StatusNoHandler, err.Error() + m.topicHint(err, env.Kind.String(), in)
+		return nil, wirefmt.StatusNoHandler, err.Error() + m.topicHint(err, env.Kind.String(), in)
 	}
-	return h, codec.StatusOK, ""
+	return h, wirefmt.StatusOK, ""
 }
 
 func noListener(topic string) error {
@@ -137,7 +156,14 @@ func cutForeignWildcard(pattern string) (prefix string, found bool) {
 	return "", false
 }
 
-func (m *Messenger) warnOfForeignWildcards(x *Mux) {
+func (m *Messenger) warnOfForeignWildcards(h Handler) {
+	if x, ok := h.(wrapper); ok {
+		m.warnOfForeignWildcards(x.Unwrap())
+	}
+	x, ok := h.(*Mux)
+	if !ok {
+		return
+	}
 	for _, pattern := range append(x.handlers.patterns(), x.streams.patterns()...) {
 		if prefix, found := cutForeignWildcard(pattern); found {
 			m.log.Warn("route is matched literally; the only wildcard is *",

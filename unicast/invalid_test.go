@@ -8,16 +8,17 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/sp"
 	"github.com/parley-mesh/parley/unicast"
 )
 
 // fakeReplier adds a node that replies to each message with the result of answer.
-func (w *world) fakeReplier(t *testing.T, name string, answer func(codec.Envelope) []byte) *sp.Replier {
+func (w *world) fakeReplier(t *testing.T, name string, answer func(wirefmt.Envelope) []byte) *sp.Replier {
 	t.Helper()
 	rep, err := sp.ListenReplier("tcp://127.0.0.1:0", func(_ context.Context, in sp.Inbound) []byte {
-		env, err := codec.ParseEnvelope(in.Body, 1<<20)
+		env, err := wirefmt.ParseEnvelope(in.Body, 1<<20)
 		if err != nil {
 			t.Error(err)
 		}
@@ -32,7 +33,7 @@ func (w *world) fakeReplier(t *testing.T, name string, answer func(codec.Envelop
 	return rep
 }
 
-func encoded(r *codec.Reply) []byte {
+func encoded(r *wirefmt.Reply) []byte {
 	b, err := r.Append(nil)
 	if err != nil {
 		panic(err)
@@ -41,7 +42,7 @@ func encoded(r *codec.Reply) []byte {
 }
 
 // rawRequest sends env over a bare SP connection, and returns the reply.
-func rawRequest(t *testing.T, url string, env *codec.Envelope) codec.Reply {
+func rawRequest(t *testing.T, url string, env *wirefmt.Envelope) wirefmt.Reply {
 	t.Helper()
 	b, err := env.Append(nil)
 	if err != nil {
@@ -51,7 +52,7 @@ func rawRequest(t *testing.T, url string, env *codec.Envelope) codec.Reply {
 	if err != nil {
 		t.Fatal(err)
 	}
-	reply, err := codec.ParseReply(raw, 1<<20)
+	reply, err := wirefmt.ParseReply(raw, 1<<20)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -72,19 +73,21 @@ func rawBytes(t *testing.T, ctx context.Context, url string, b []byte) ([]byte, 
 func TestInvalidReplyHasUnknownOutcome(t *testing.T) {
 	w := newWorld()
 	m := w.listen(t, "node1", nil, unicast.Config{})
-	for name, answer := range map[string]func(codec.Envelope) []byte{
-		"garbage": func(codec.Envelope) []byte { return []byte("hello") },
-		"empty":   func(codec.Envelope) []byte { return []byte{} },
-		"another": func(env codec.Envelope) []byte { return encoded(&codec.Reply{ID: codec.NewID(1, 1)}) },
-		"large":   func(env codec.Envelope) []byte { return encoded(&codec.Reply{ID: env.ID, Body: make([]byte, 1<<20+1)}) },
+	for name, answer := range map[string]func(wirefmt.Envelope) []byte{
+		"garbage": func(wirefmt.Envelope) []byte { return []byte("hello") },
+		"empty":   func(wirefmt.Envelope) []byte { return []byte{} },
+		"another": func(env wirefmt.Envelope) []byte { return encoded(&wirefmt.Reply{ID: wirefmt.NewID(1, 1)}) },
+		"large": func(env wirefmt.Envelope) []byte {
+			return encoded(&wirefmt.Reply{ID: env.ID, Body: make([]byte, 1<<20+1)})
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			w.fakeReplier(t, name, answer)
 			wantFailure(t, m.Send(within(t), name, "", nil), unicast.Unknown)
 		})
 	}
-	w.fakeReplier(t, "old", func(codec.Envelope) []byte {
-		return encoded(&codec.Reply{Status: codec.StatusMalformed, Text: "version 9"})
+	w.fakeReplier(t, "old", func(wirefmt.Envelope) []byte {
+		return encoded(&wirefmt.Reply{Status: wirefmt.StatusMalformed, Text: "version 9"})
 	})
 	wantFailure(t, m.Send(within(t), "old", "", nil), unicast.NotDelivered, unicast.ErrNotUnderstood)
 }
@@ -98,22 +101,22 @@ func TestInvalidMessagesAreRefusedAndCounted(t *testing.T) {
 			return nil, nil
 		}), unicast.Config{MaxMessage: 1000})
 		rep, pull := w.url("node2", unicast.ServiceRep), w.url("node2", unicast.ServicePull)
-		send := func(edit func(*codec.Envelope)) *codec.Envelope {
-			env := &codec.Envelope{Kind: codec.KindSend, ID: codec.NewID(9, 1), From: "x", To: "node2"}
+		send := func(edit func(*wirefmt.Envelope)) *wirefmt.Envelope {
+			env := &wirefmt.Envelope{Kind: codec.KindSend, ID: wirefmt.NewID(9, 1), From: "x", To: "node2"}
 			edit(env)
 			return env
 		}
 		for _, row := range []struct {
 			name string
-			env  *codec.Envelope
-			want codec.Status
+			env  *wirefmt.Envelope
+			want wirefmt.Status
 		}{
-			{"kind push", send(func(e *codec.Envelope) { e.Kind = codec.KindPush }), codec.StatusMalformed},
-			{"kind gossip", send(func(e *codec.Envelope) { e.Kind = codec.KindGossip }), codec.StatusMalformed},
-			{"too large", send(func(e *codec.Envelope) { e.Body = make([]byte, 1001) }), codec.StatusMalformed},
-			{"wrong name", send(func(e *codec.Envelope) { e.To = "node3" }), codec.StatusWrongNode},
-			{"wrong instance", send(func(e *codec.Envelope) { e.ToInstance = 99 }), codec.StatusWrongNode},
-			{"reserved topic", send(func(e *codec.Envelope) { e.Topic = "$x" }), codec.StatusNoHandler},
+			{"kind push", send(func(e *wirefmt.Envelope) { e.Kind = codec.KindPush }), wirefmt.StatusMalformed},
+			{"kind gossip", send(func(e *wirefmt.Envelope) { e.Kind = codec.KindGossip }), wirefmt.StatusMalformed},
+			{"too large", send(func(e *wirefmt.Envelope) { e.Body = make([]byte, 1001) }), wirefmt.StatusMalformed},
+			{"wrong name", send(func(e *wirefmt.Envelope) { e.To = "node3" }), wirefmt.StatusWrongNode},
+			{"wrong instance", send(func(e *wirefmt.Envelope) { e.ToInstance = 99 }), wirefmt.StatusWrongNode},
+			{"reserved topic", send(func(e *wirefmt.Envelope) { e.Topic = "$x" }), wirefmt.StatusNoHandler},
 		} {
 			if got := rawRequest(t, rep, row.env); got.Status != row.want || got.ID != row.env.ID {
 				t.Errorf("%s: got reply %+v, want %v", row.name, got, row.want)
@@ -130,10 +133,10 @@ func TestInvalidMessagesAreRefusedAndCounted(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer push.Close()
-		again := send(func(e *codec.Envelope) { e.ID, e.Kind, e.Topic = codec.NewID(9, 2), codec.KindPush, "twice" })
-		for _, env := range []*codec.Envelope{
-			send(func(*codec.Envelope) {}), again, again,
-			send(func(e *codec.Envelope) { e.Kind, e.To = codec.KindPush, "node3" }),
+		again := send(func(e *wirefmt.Envelope) { e.ID, e.Kind, e.Topic = wirefmt.NewID(9, 2), codec.KindPush, "twice" })
+		for _, env := range []*wirefmt.Envelope{
+			send(func(*wirefmt.Envelope) {}), again, again,
+			send(func(e *wirefmt.Envelope) { e.Kind, e.To = codec.KindPush, "node3" }),
 		} {
 			b, _ := env.Append(nil)
 			push.Send(within(t), b)

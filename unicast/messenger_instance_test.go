@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -12,7 +13,7 @@ func TestSecondListenCannotTakeOverEndpoints(t *testing.T) {
 	w := newWorld()
 	dir := w.node("node2")
 	first := listen(t, dir, named("first"), unicast.Config{})
-	if second, err := unicast.Listen(dir, echo, unicast.Config{}); err == nil {
+	if second, err := unicast.ListenOn(dir, echo, unicast.Config{}); err == nil {
 		second.Close()
 		t.Fatal("a second Listen with a handler succeeded")
 	}
@@ -61,8 +62,8 @@ func TestRetryAfterManyCallsToOthers(t *testing.T) {
 	if next := send("node2"); next.Seq() != first.Seq()+1 || other == first || other == next {
 		t.Errorf("got IDs %v and %v for one node and %v for the other, want consecutive IDs per node and all distinct", first, next, other)
 	}
-	again := codec.Envelope{Kind: codec.KindSend, ID: first, From: "node1", To: "node2", Extras: codec.Extras{Resent: true}}
-	if s := rawRequest(t, w.url("node2", unicast.ServiceRep), &again).Status; s != codec.StatusOK || len(came) > 0 {
+	again := wirefmt.Envelope{Kind: codec.KindSend, ID: first, From: "node1", To: "node2", Extras: wirefmt.Extras{Resent: true}}
+	if s := rawRequest(t, w.url("node2", unicast.ServiceRep), &again).Status; s != wirefmt.StatusOK || len(came) > 0 {
 		t.Errorf("the retry got status %v and was handled %d more times, want StatusOK and 0", s, len(came))
 	}
 }
@@ -70,11 +71,11 @@ func TestRetryAfterManyCallsToOthers(t *testing.T) {
 func TestUndeliveredAttemptGetsANewID(t *testing.T) {
 	w := newWorld()
 	ids := make(chan codec.ID, 2)
-	w.fakeReplier(t, "node2", func(env codec.Envelope) []byte {
-		reply := codec.Reply{ID: env.ID}
+	w.fakeReplier(t, "node2", func(env wirefmt.Envelope) []byte {
+		reply := wirefmt.Reply{ID: env.ID}
 		if env.Kind == codec.KindSend {
 			if ids <- env.ID; len(ids) == 1 {
-				reply.Status = codec.StatusClosing
+				reply.Status = wirefmt.StatusClosing
 			}
 		}
 		return encoded(&reply)
@@ -93,13 +94,13 @@ func TestDuplicateForEarlierMessengerIsNotHandled(t *testing.T) {
 		w := newWorld()
 		dir := w.node("node2")
 		var h tally
-		env := codec.Envelope{Kind: codec.KindSend, ID: codec.NewID(7, 1), From: "node1", To: "node2"}
+		env := wirefmt.Envelope{Kind: codec.KindSend, ID: wirefmt.NewID(7, 1), From: "node1", To: "node2"}
 		for range 2 {
 			m := listen(t, dir, &h, unicast.Config{})
 			time.Sleep(time.Second)
 			rawRequest(t, w.url("node2", unicast.ServiceRep), &env)
 			m.Close()
-			env.Extras = codec.Extras{Resent: true, Age: 10 * time.Millisecond}
+			env.Extras = wirefmt.Extras{Resent: true, Age: 10 * time.Millisecond}
 		}
 		if h.of("") != 1 {
 			t.Errorf("handled %d times, want 1", h.of(""))

@@ -12,6 +12,8 @@ import (
 	"testing"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/friend"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/unicast"
 )
@@ -184,60 +186,60 @@ func TestReservedTopics(t *testing.T) {
 		return nil, nil
 	}
 	for _, r := range []*unicast.Messenger{there, m} {
-		if err := r.Reserve("$sys", fn); err != nil {
+		if err := friend.Of(r).Reserve("$sys", fn); err != nil {
 			t.Fatal(err)
 		}
-		if err := r.Reserve("$sys", fn); err == nil {
+		if err := friend.Of(r).Reserve("$sys", fn); err == nil {
 			t.Error("a topic was reserved twice")
 		}
-		if err := r.Reserve("sys", fn); err == nil {
+		if err := friend.Of(r).Reserve("sys", fn); err == nil {
 			t.Error("a user's topic was reserved")
 		}
-		if err := r.Reserve("$answers", func(_ context.Context, _ string, body []byte) ([]byte, error) {
+		if err := friend.Of(r).Reserve("$answers", func(_ context.Context, _ string, body []byte) ([]byte, error) {
 			return append([]byte("me: "), body...), nil
 		}); err != nil {
 			t.Fatal(err)
 		}
 	}
 	for _, node := range []string{"node2", "node1"} {
-		most := 1<<20 + 1<<10 + codec.HeadersOverhead
-		if err := m.SendReserved(ctx, node, "$sys", make([]byte, most)); err != nil || size.Load() != int64(most) {
+		most := 1<<20 + 1<<10 + wirefmt.HeadersOverhead
+		if err := friend.Of(m).SendReserved(ctx, node, "$sys", make([]byte, most)); err != nil || size.Load() != int64(most) {
 			t.Errorf("to %s: got %v with %d bytes delivered, want nil and %d", node, err, size.Load(), most)
 		}
-		_, err := errors.AsType[*codec.LimitError](m.SendReserved(ctx, node, "$sys", make([]byte, most+1)))
+		_, err := errors.AsType[*codec.LimitError](friend.Of(m).SendReserved(ctx, node, "$sys", make([]byte, most+1)))
 		if !err {
 			t.Error("an oversized body did not fail with a LimitError")
 		}
-		if reply, err := m.RequestReserved(ctx, node, "$answers", []byte("so")); err != nil || string(reply) != "me: so" {
+		if reply, err := friend.Of(m).RequestReserved(ctx, node, "$answers", []byte("so")); err != nil || string(reply) != "me: so" {
 			t.Errorf("to %s: got reply %q, %v; want me: so", node, reply, err)
 		}
-		_, reqErr := m.RequestReserved(ctx, node, "answers", nil)
+		_, reqErr := friend.Of(m).RequestReserved(ctx, node, "answers", nil)
 		wantFailure(t, reqErr, unicast.NotDelivered)
-		wantFailure(t, m.SendReserved(ctx, node, "$other", nil), unicast.NotDelivered, unicast.ErrNoListener)
-		wantFailure(t, m.SendReserved(ctx, node, "sys", nil), unicast.NotDelivered)
+		wantFailure(t, friend.Of(m).SendReserved(ctx, node, "$other", nil), unicast.NotDelivered, unicast.ErrNoListener)
+		wantFailure(t, friend.Of(m).SendReserved(ctx, node, "sys", nil), unicast.NotDelivered)
 		wantFailure(t, m.Send(ctx, node, "$sys", nil), unicast.NotDelivered, unicast.ErrReservedTopic)
 		wantFailure(t, m.Push(ctx, node, "$sys", nil), unicast.NotDelivered, unicast.ErrReservedTopic)
 		_, reqErr = m.Request(ctx, node, "$sys", nil)
 		wantFailure(t, reqErr, unicast.NotDelivered, unicast.ErrReservedTopic)
 	}
-	there.Reserve("$sys", nil)
-	wantFailure(t, m.SendReserved(ctx, "node2", "$sys", nil), unicast.NotDelivered, unicast.ErrNoListener)
-	there.Reserve("$sys", func(context.Context, string, []byte) ([]byte, error) {
-		return nil, statusError{codec.StatusClosing}
+	friend.Of(there).Reserve("$sys", nil)
+	wantFailure(t, friend.Of(m).SendReserved(ctx, "node2", "$sys", nil), unicast.NotDelivered, unicast.ErrNoListener)
+	friend.Of(there).Reserve("$sys", func(context.Context, string, []byte) ([]byte, error) {
+		return nil, statusError{wirefmt.StatusClosing}
 	})
-	wantFailure(t, m.SendReserved(ctx, "node2", "$sys", nil), unicast.NotDelivered, unicast.ErrClosing)
-	for _, status := range []codec.Status{codec.StatusOK, codec.StatusMalformed + 1, 255} {
-		there.Reserve("$odd", func(context.Context, string, []byte) ([]byte, error) { return nil, statusError{status} })
-		wantFailure(t, m.SendReserved(ctx, "node2", "$odd", nil), unicast.Handled)
-		there.Reserve("$odd", nil)
+	wantFailure(t, friend.Of(m).SendReserved(ctx, "node2", "$sys", nil), unicast.NotDelivered, unicast.ErrClosing)
+	for _, status := range []wirefmt.Status{wirefmt.StatusOK, wirefmt.StatusMalformed + 1, 255} {
+		friend.Of(there).Reserve("$odd", func(context.Context, string, []byte) ([]byte, error) { return nil, statusError{status} })
+		wantFailure(t, friend.Of(m).SendReserved(ctx, "node2", "$odd", nil), unicast.HandlerFailed)
+		friend.Of(there).Reserve("$odd", nil)
 	}
 }
 
 // A statusError is an error that specifies its reply status.
-type statusError struct{ status codec.Status }
+type statusError struct{ status wirefmt.Status }
 
-func (c statusError) Error() string             { return "closing" }
-func (c statusError) ReplyStatus() codec.Status { return c.status }
+func (c statusError) Error() string               { return "closing" }
+func (c statusError) ReplyStatus() wirefmt.Status { return c.status }
 
 func TestListenFailsCleanly(t *testing.T) {
 	w := newWorld()
@@ -256,7 +258,7 @@ func TestListenFailsCleanly(t *testing.T) {
 		"unknown Plain":    {Plain: 2},
 	} {
 		cfg.Logger = silent
-		m, err := unicast.Listen(w.node("node1"), echo, cfg)
+		m, err := unicast.ListenOn(w.node("node1"), echo, cfg)
 		if err == nil {
 			m.Close()
 			t.Errorf("%s: Listen succeeded, want an error", what)
@@ -265,7 +267,7 @@ func TestListenFailsCleanly(t *testing.T) {
 			t.Errorf("%s: something is still advertised", what)
 		}
 	}
-	if _, err := unicast.Listen(noAdverts{w.node("node1")}, echo, unicast.Config{Logger: silent}); !errors.Is(err, errNoService) {
+	if _, err := unicast.ListenOn(noAdverts{w.node("node1")}, echo, unicast.Config{Logger: silent}); !errors.Is(err, errNoService) {
 		t.Errorf("Listen with a failing Advertise: got %v, want errNoService", err)
 	}
 	m := w.listen(t, "node1", echo, unicast.Config{})

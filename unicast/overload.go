@@ -11,6 +11,7 @@ import (
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/limit/overload"
 	"github.com/parley-mesh/parley/internal/protocol"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/unicast/internal/jobs"
 )
 
@@ -18,19 +19,19 @@ import (
 
 // isSheddable reports whether env may be shed under overload. That applies to application calls whose sender waits
 // for the handler's result.
-func isSheddable(env *codec.Envelope) bool {
+func isSheddable(env *wirefmt.Envelope) bool {
 	return (env.Kind == codec.KindSend || env.Kind == codec.KindRequest) && !env.Extras.Accept && !protocol.IsReserved(env.Topic)
 }
 
 // shedDeadline returns the deadline for the sender's queues, or zero if env must not be shed.
-func (c *callState) shedDeadline(env *codec.Envelope) time.Time {
+func (c *callState) shedDeadline(env *wirefmt.Envelope) time.Time {
 	if !isSheddable(env) {
 		return time.Time{}
 	}
 	return c.deadline()
 }
 
-func isTooLate(slots *jobs.Slots, env *codec.Envelope) bool {
+func isTooLate(slots *jobs.Slots, env *wirefmt.Envelope) bool {
 	j := &env.Extras.Job
 	return j.Ticket != 0 && isSheddable(env) && slots.IsTooLate(env.Topic, env.Timeout-j.RTT)
 }
@@ -58,7 +59,8 @@ func (m *Messenger) noteIfShed(to, topic string, err error) {
 	m.quiet.Warn("call shed because its receiver is overloaded", slog.String("to", to), slog.String("topic", topic), slog.Any("err", err))
 }
 
-func (a messengerAPI) NoteIfShed(to, topic string, err error) { a.m.noteIfShed(to, topic, err) }
+// NoteIfShed counts and logs a call to a node if err means that it was shed.
+func (a messengerAPI) NoteIfShed(to, topic string, err error) { a.noteIfShed(to, topic, err) }
 
 var errShedByPeer = fmt.Errorf("%w: %w", ErrBusy, context.DeadlineExceeded)
 

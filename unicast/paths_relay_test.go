@@ -91,7 +91,7 @@ func TestRelay(t *testing.T) {
 		if got := testwait.Receive(t, "it arrives", came); got.Expires.IsZero() || got.Via != "node3" || got.Topic != "" {
 			t.Errorf("got message %+v, want one via node3 with an expiry", got)
 		}
-		e := wantFailure(t, m.Send(within(t), "node2", "fail", nil), unicast.Handled)
+		e := wantFailure(t, m.Send(within(t), "node2", "fail", nil), unicast.HandlerFailed)
 		if remote, ok := errors.AsType[*unicast.RemoteError](e); !ok || remote.Text != "out of paper" || !strings.Contains(e.Error(), "via node3") {
 			t.Errorf("got %v, want the handler's RemoteError and a mention of node3", e)
 		}
@@ -188,7 +188,7 @@ func TestFailurePassesARelay(t *testing.T) {
 		want := &unicast.Failure{Code: "not_found", Text: "no order 7"}
 		m, _, _ := triangle(c, on(func(context.Context, unicast.Message) ([]byte, error) { return nil, want }))
 		c.CutLink("node1", "node2")
-		wantFailure(t, m.Send(t.Context(), "node2", "", nil), unicast.Handled, want)
+		wantFailure(t, m.Send(t.Context(), "node2", "", nil), unicast.HandlerFailed, want)
 	})
 }
 

@@ -12,6 +12,7 @@ import (
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/limit/lru"
 	"github.com/parley-mesh/parley/internal/net/underlay"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/sp"
 	"github.com/parley-mesh/parley/unicast/internal/series"
 )
@@ -64,7 +65,7 @@ func (o *pushOrder) follow(next *lane) (previous *lane, complete, ok bool) {
 
 // confirmation returns the reply to a ping on protocol.TopicPushed: the number of pushes in the sender's series that
 // need not be resent. It returns nil if that number is unknown.
-func (o *pushOrder) confirmation(env *codec.Envelope) []byte {
+func (o *pushOrder) confirmation(env *wirefmt.Envelope) []byte {
 	id, _ := series.ParseNumber(env.Body)
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -80,7 +81,7 @@ func (o *pushOrder) confirmation(env *codec.Envelope) []byte {
 
 // beginPush waits until the push env may be handled. If it returns true, the caller must call conn.endPush. Otherwise,
 // the push is a duplicate or arrived too late, and the caller must drop it. beginPush does any counting of such pushes.
-func (o *pushOrder) beginPush(ctx context.Context, conn *inboundConn, env *codec.Envelope, in *sp.Inbound) bool {
+func (o *pushOrder) beginPush(ctx context.Context, conn *inboundConn, env *wirefmt.Envelope, in *sp.Inbound) bool {
 	if !conn.lane.carries(env) {
 		conn.lane = o.admitLane(ctx, newLane(env, in, conn.start))
 	}
@@ -144,7 +145,7 @@ func (o *pushOrder) admitLane(ctx context.Context, next *lane) *lane {
 func (o *pushOrder) awaitLineage(ctx context.Context, from instanceKey) underlay.Lineage {
 	backoff := await.Backoff{Min: 10 * time.Millisecond, Max: overtakeWait / 10}
 	for begun := time.Now(); ; {
-		lineage := o.m.deps.lineages.Lineage(from.name, from.instance)
+		lineage := o.m.pool.Paths.Lineage(from.name, from.instance)
 		listed := o.lane(instanceKey{from.name, lineage.Current})
 		if !lineage.Unknown || listed == nil || listed.hasEnded() || time.Since(begun) >= overtakeWait || !backoff.Sleep(ctx) {
 			return lineage
@@ -152,7 +153,7 @@ func (o *pushOrder) awaitLineage(ctx context.Context, from instanceKey) underlay
 	}
 }
 
-func (o *pushOrder) reportOvertaken(env *codec.Envelope, why string) {
+func (o *pushOrder) reportOvertaken(env *wirefmt.Envelope, why string) {
 	m := o.m
 	m.counters.addArrival(env)
 	m.counters.of(env).overtaken.Add(1)
@@ -190,14 +191,14 @@ const (
 const overtakeWait = time.Second
 
 // newLane returns a lane for the connection on which env arrived. The lane is busy until open is called.
-func newLane(env *codec.Envelope, in *sp.Inbound, start series.Start) *lane {
+func newLane(env *wirefmt.Envelope, in *sp.Inbound, start series.Start) *lane {
 	l := &lane{instanceKey: instanceKey{env.From, env.ID.Instance()}, conn: in.Done, firstSeq: env.ID.Seq(), start: start}
 	l.state.Store(laneBusy)
 	return l
 }
 
 // l may be nil.
-func (l *lane) carries(env *codec.Envelope) bool {
+func (l *lane) carries(env *wirefmt.Envelope) bool {
 	return l != nil && l.instance == env.ID.Instance() && l.name == env.From
 }
 

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/sp"
 	"github.com/parley-mesh/parley/unicast"
@@ -31,7 +32,7 @@ func newRawPusher(t *testing.T, url string) *rawPusher {
 func (p *rawPusher) push(seqs ...uint64) {
 	p.t.Helper()
 	for _, seq := range seqs {
-		env := codec.Envelope{Kind: codec.KindPush, ID: codec.NewID(9, seq), From: "node9", To: "node2", Topic: strconv.Itoa(int(seq))}
+		env := wirefmt.Envelope{Kind: codec.KindPush, ID: wirefmt.NewID(9, seq), From: "node9", To: "node2", Topic: strconv.Itoa(int(seq))}
 		b, err := env.Append(nil)
 		if err == nil {
 			err = p.conn.Send(within(p.t), b)

@@ -223,7 +223,7 @@ func TestFastPathCallsAreRetriedAndReported(t *testing.T) {
 			}
 			return err
 		}
-		wantFailure(t, second("no duration"), unicast.Handled)
+		wantFailure(t, second("no duration"), unicast.HandlerFailed)
 		if err := second("2s"); err != nil {
 			t.Error(err)
 		}

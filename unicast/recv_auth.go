@@ -12,16 +12,17 @@ import (
 	"github.com/parley-mesh/parley/internal/auth/access"
 	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/protocol"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/sp"
 )
 
 // verify checks env against the connection's certificate and the policy. All per-sender state depends on this check.
 // If env claims a false sender, verify replaces env.From with the authenticated name.
-func (m *Messenger) verify(conn *inboundConn, env *codec.Envelope, in *sp.Inbound) (codec.Status, string) {
+func (m *Messenger) verify(conn *inboundConn, env *wirefmt.Envelope, in *sp.Inbound) (wirefmt.Status, string) {
 	id := m.cfg.identity
 	if id == nil {
 		// Without certificates, names cannot be verified and there is no policy.
-		return codec.StatusOK, ""
+		return wirefmt.StatusOK, ""
 	}
 	p, err := conn.authenticate(id, in)
 	if err == nil && p.Name != env.From {
@@ -31,21 +32,21 @@ func (m *Messenger) verify(conn *inboundConn, env *codec.Envelope, in *sp.Inboun
 	if err != nil {
 		m.counters.addArrival(env)
 		m.quiet.Warn("message rejected: sender not authenticated", slog.String("peer", env.From), slog.Any("err", err))
-		return m.countResult(env, codec.StatusUnproven), err.Error()
+		return m.countResult(env, wirefmt.StatusUnproven), err.Error()
 	}
 	// For a reserved topic, the package that handles it applies the policy to the application topic inside the
 	// message.
 	if env.Kind == codec.KindPing || protocol.IsReserved(env.Topic) || id.Allows(p, env.Kind.String(), env.Topic) {
-		return codec.StatusOK, ""
+		return wirefmt.StatusOK, ""
 	}
 	m.counters.addArrival(env)
 	m.noteForbidden(env.From, env.Kind.String(), env.Topic)
 	m.quiet.Warn("message rejected by the policy", slog.String("peer", env.From),
 		slog.String("kind", env.Kind.String()), slog.String("topic", env.Topic))
-	return m.countResult(env, codec.StatusForbidden), ""
+	return m.countResult(env, wirefmt.StatusForbidden), ""
 }
 
-func (m *Messenger) isAuthentic(conn *inboundConn, env *codec.Envelope, in *sp.Inbound) bool {
+func (m *Messenger) isAuthentic(conn *inboundConn, env *wirefmt.Envelope, in *sp.Inbound) bool {
 	if m.cfg.identity == nil {
 		return true
 	}
@@ -110,25 +111,18 @@ func isAuthFailure(err error, node string) bool {
 // Allows reports whether this node's policy permits a sender to send the given kind of message, such as "broadcast" or
 // "outbox", on topic. ctx must be the context passed to the function of [Messenger.Reserve], which identifies the
 // sender. Without a policy, everything is allowed.
-//
-// Deprecated:
-// Internal to Parley. A [Handler] does not need to check, because it receives only messages that the policy
-// allows.
-func (m *Messenger) Allows(ctx context.Context, kind, topic string) bool {
-	if access.Answer(ctx, m.cfg.identity) {
-		return false
-	}
-	return access.Receiver{}.Allows(ctx, kind, topic) // a context without a caller belongs to a call from this node
+func (a messengerAPI) Allows(ctx context.Context, kind, topic string) bool {
+	return access.Receiver{Identity: a.cfg.identity}.Allows(ctx, kind, topic)
 }
 
 // AllowsSome reports whether [Messenger.Allows] returns true for at least one topic.
 func (a messengerAPI) AllowsSome(ctx context.Context, kind string) bool {
-	return access.Receiver{}.AllowsSome(ctx, kind)
+	return access.Receiver{Identity: a.cfg.identity}.AllowsSome(ctx, kind)
 }
 
 // OnForbidden sets a function that is called whenever the policy rejects a message. The function must not
 // block or retain its arguments.
-func (a messengerAPI) OnForbidden(f func(from, kind, topic string)) { a.m.onForbidden.Store(&f) }
+func (a messengerAPI) OnForbidden(f func(from, kind, topic string)) { a.onForbidden.Store(&f) }
 
 // noteForbidden reports a message that another package rejected because of the policy. It calls the function
 // that was set with OnForbidden, if any.

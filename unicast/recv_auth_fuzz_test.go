@@ -10,6 +10,8 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/auth/pki"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/internal/testutil/fuzzing"
 	"github.com/parley-mesh/parley/sp"
 )
@@ -27,10 +29,10 @@ func (c certified) Identity() *identity.Identity { return c.id }
 func FuzzProven(f *testing.F) {
 	ids := make(map[string]*identity.Identity)
 	dir, made := fuzzing.Dir(f)
-	a, err := identity.NewAuthority("shop", identity.AuthorityConfig{})
+	a, err := pki.NewAuthority("shop", pki.AuthorityConfig{})
 	for _, name := range []string{"node1", "x"} {
 		if made && err == nil {
-			_, err = a.Issue(filepath.Join(dir, name), name, identity.Leaf{})
+			_, err = a.Issue(filepath.Join(dir, name), name, pki.Leaf{})
 		}
 		if err == nil {
 			ids[name], err = identity.Load(filepath.Join(dir, name))
@@ -39,7 +41,7 @@ func FuzzProven(f *testing.F) {
 			f.Fatal(err)
 		}
 	}
-	m, err := Listen(certified{id: ids["node1"]}, nil, Config{MaxMessage: 200, Logger: slog.New(slog.NewTextHandler(io.Discard, nil))})
+	m, err := ListenOn(certified{id: ids["node1"]}, nil, Config{MaxMessage: 200, Logger: slog.New(slog.NewTextHandler(io.Discard, nil))})
 	if err != nil {
 		f.Fatal(err)
 	}
@@ -49,7 +51,7 @@ func FuzzProven(f *testing.F) {
 		f.Fatal(err)
 	}
 
-	encode := func(e codec.Envelope) []byte {
+	encode := func(e wirefmt.Envelope) []byte {
 		b, err := e.Append(nil)
 		if err != nil {
 			f.Fatal(err)
@@ -57,7 +59,7 @@ func FuzzProven(f *testing.F) {
 		return b
 	}
 	for i, name := range []string{"x", "y"} {
-		e := codec.Envelope{Kind: codec.KindRequest, ID: codec.NewID(7, uint64(i)), From: name, To: "node1", ToInstance: 42, Topic: "a", Body: []byte("hello")}
+		e := wirefmt.Envelope{Kind: codec.KindRequest, ID: wirefmt.NewID(7, uint64(i)), From: name, To: "node1", ToInstance: 42, Topic: "a", Body: []byte("hello")}
 		fuzzing.Add(f, encode(e))
 	}
 	var handled []Message

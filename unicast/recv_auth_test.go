@@ -14,6 +14,8 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/auth/pki"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/sp"
 	"github.com/parley-mesh/parley/unicast"
@@ -22,13 +24,13 @@ import (
 // secured is a world whose nodes have certificates.
 type secured struct {
 	*world
-	authority *identity.Authority
+	authority *pki.Authority
 	dir       string
 }
 
 func newSecured(t testing.TB) *secured {
 	t.Helper()
-	a, err := identity.NewAuthority("secured", identity.AuthorityConfig{})
+	a, err := pki.NewAuthority("secured", pki.AuthorityConfig{})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -36,7 +38,7 @@ func newSecured(t testing.TB) *secured {
 }
 
 // identity issues a certificate for name and loads it. files holds pairs of a name and contents to write next to it.
-func (w *secured) identity(t testing.TB, name string, leaf identity.Leaf, files ...string) *identity.Identity {
+func (w *secured) identity(t testing.TB, name string, leaf pki.Leaf, files ...string) *identity.Identity {
 	t.Helper()
 	dir, err := os.MkdirTemp(w.dir, name)
 	if err != nil {
@@ -65,7 +67,7 @@ func write(t testing.TB, path, text string) {
 // revoke makes id reject node's certificate.
 func revoke(t testing.TB, id *identity.Identity, node string) {
 	t.Helper()
-	write(t, filepath.Join(id.Dir(), identity.FileRevoked), "node:"+node+"\n")
+	write(t, filepath.Join(id.Dir(), pki.FileRevoked), "node:"+node+"\n")
 	if changed, err := id.Reload(); !changed || err != nil {
 		t.Fatalf("Reload = %v, %v; want true, nil", changed, err)
 	}
@@ -75,7 +77,7 @@ func revoke(t testing.TB, id *identity.Identity, node string) {
 func (w *secured) node(t testing.TB, name string, files ...string) *directory {
 	t.Helper()
 	d := w.world.node(name)
-	d.id = w.identity(t, name, identity.Leaf{}, files...)
+	d.id = w.identity(t, name, pki.Leaf{}, files...)
 	return d
 }
 
@@ -142,7 +144,7 @@ func TestForgedSenderNameIsRejected(t *testing.T) {
 		return nil, nil
 	}), unicast.Config{})
 	honest := w.listen(t, "node1", nil, unicast.Config{})
-	cfg := sp.Config{Identity: w.identity(t, "mallory", identity.Leaf{}), Node: "node2", Logger: silent}
+	cfg := sp.Config{Identity: w.identity(t, "mallory", pki.Leaf{}), Node: "node2", Logger: silent}
 	rep, err := sp.DialRequestConn(within(t), w.url("node2", unicast.ServiceRep), cfg)
 	if err != nil {
 		t.Fatal(err)
@@ -155,7 +157,7 @@ func TestForgedSenderNameIsRejected(t *testing.T) {
 	defer pull.Close()
 	instance := w.nodes["node1"].instance
 	envelope := func(kind codec.Kind, from, topic string) []byte {
-		env := codec.Envelope{Kind: kind, ID: codec.NewID(instance, 1<<40), From: from, To: "node2", Topic: topic, Timeout: waitLimit}
+		env := wirefmt.Envelope{Kind: kind, ID: wirefmt.NewID(instance, 1<<40), From: from, To: "node2", Topic: topic, Timeout: waitLimit}
 		b, err := env.Append(nil)
 		if err != nil {
 			t.Fatal(err)
@@ -167,8 +169,8 @@ func TestForgedSenderNameIsRejected(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		reply, err := codec.ParseReply(answer, codec.MaxBody)
-		if err != nil || reply.Status != codec.StatusUnproven || !strings.Contains(reply.Text, "mallory") {
+		reply, err := wirefmt.ParseReply(answer, wirefmt.MaxBody)
+		if err != nil || reply.Status != wirefmt.StatusUnproven || !strings.Contains(reply.Text, "mallory") {
 			t.Errorf("%s: got %+v, %v; want StatusUnproven naming mallory", topic, reply, err)
 		}
 	}
@@ -209,14 +211,14 @@ func TestMessageIDOfAnotherNodeGivesNoAccess(t *testing.T) {
 		answered <- err
 	}()
 	id := testwait.Receive(t, "the message", b.arrived).ID
-	cfg := sp.Config{Identity: w.identity(t, "mallory", identity.Leaf{}), Node: "node2", Logger: silent}
+	cfg := sp.Config{Identity: w.identity(t, "mallory", pki.Leaf{}), Node: "node2", Logger: silent}
 	rep, err := sp.DialRequestConn(within(t), w.url("node2", unicast.ServiceRep), cfg)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer rep.Close()
-	ask := func(topic string, id codec.ID, body []byte) codec.Reply {
-		env := codec.Envelope{Kind: codec.KindSend, ID: id, From: "mallory", To: "node2", Topic: topic, Timeout: waitLimit, Body: body}
+	ask := func(topic string, id codec.ID, body []byte) wirefmt.Reply {
+		env := wirefmt.Envelope{Kind: codec.KindSend, ID: id, From: "mallory", To: "node2", Topic: topic, Timeout: waitLimit, Body: body}
 		if topic == "x" {
 			env.Kind = codec.KindRequest
 		}
@@ -228,7 +230,7 @@ func TestMessageIDOfAnotherNodeGivesNoAccess(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		reply, err := codec.ParseReply(answer, codec.MaxBody)
+		reply, err := wirefmt.ParseReply(answer, wirefmt.MaxBody)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -238,7 +240,7 @@ func TestMessageIDOfAnotherNodeGivesNoAccess(t *testing.T) {
 	for i := range number {
 		number[i] = byte(id.Seq() >> (56 - 8*i))
 	}
-	ask("$cancel", codec.NewID(id.Instance(), 5), number)
+	ask("$cancel", wirefmt.NewID(id.Instance(), 5), number)
 	close(b.release)
 	if err := testwait.Receive(t, "the answer", answered); err != nil {
 		t.Errorf("the request failed after a foreign cancel: %v", err)
@@ -268,8 +270,8 @@ func TestImpostorAtNodeAddressGetsNoMessage(t *testing.T) {
 			url  string
 			want error
 		}{
-			"another node": {listener(sp.Config{Identity: w.identity(t, "node4", identity.Leaf{})}, "tls+tcp://"), identity.ErrNotMeant},
-			"another CA":   {listener(sp.Config{Identity: foreign.identity(t, "node2", identity.Leaf{})}, "tls+tcp://"), nil},
+			"another node": {listener(sp.Config{Identity: w.identity(t, "node4", pki.Leaf{})}, "tls+tcp://"), identity.ErrNotMeant},
+			"another CA":   {listener(sp.Config{Identity: foreign.identity(t, "node2", pki.Leaf{})}, "tls+tcp://"), nil},
 			"no TLS there": {"tls+" + newRawPeer(t, greetRep, true).url, nil},
 			"plain URL":    {listener(sp.Config{}, "tcp://"), nil},
 		} {
@@ -313,7 +315,7 @@ func TestExpiredCertificateIsRefusedUntilRenewed(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newSecured(t)
 		d := w.world.node("node2")
-		d.id = w.identity(t, "node2", identity.Leaf{Lifetime: time.Second})
+		d.id = w.identity(t, "node2", pki.Leaf{Lifetime: time.Second})
 		there := listen(t, d, echo, unicast.Config{})
 		m := w.listen(t, "node1", echo, unicast.Config{})
 		testwait.For(t, "the certificate expires", func() bool { return time.Now().After(d.id.Certificate().NotAfter) })
@@ -322,7 +324,7 @@ func TestExpiredCertificateIsRefusedUntilRenewed(t *testing.T) {
 			t.Errorf("Send with an expired certificate = %v, want ErrIdentity", err)
 		}
 		// Renewing the certificate is enough to recover.
-		if _, err := w.authority.Issue(d.id.Dir(), "node2", identity.Leaf{}); err != nil {
+		if _, err := w.authority.Issue(d.id.Dir(), "node2", pki.Leaf{}); err != nil {
 			t.Fatal(err)
 		}
 		if _, err := d.id.Reload(); err != nil {
@@ -342,7 +344,7 @@ func TestExpiryOfRenewedCertificateLosesNothing(t *testing.T) {
 		var ends time.Time // when the first certificates expire
 		brief := func(name string) *directory {
 			d := w.world.node(name)
-			d.id = w.identity(t, name, identity.Leaf{Lifetime: 8 * time.Second})
+			d.id = w.identity(t, name, pki.Leaf{Lifetime: 8 * time.Second})
 			ends = d.id.Certificate().NotAfter
 			return d
 		}
@@ -377,7 +379,7 @@ func TestExpiryOfRenewedCertificateLosesNothing(t *testing.T) {
 			}
 			renewed = true
 			for _, d := range []*directory{here, there} {
-				if _, err := w.authority.Issue(d.id.Dir(), d.name, identity.Leaf{}); err != nil {
+				if _, err := w.authority.Issue(d.id.Dir(), d.name, pki.Leaf{}); err != nil {
 					t.Fatal(err)
 				}
 				if _, err := d.id.Reload(); err != nil {
@@ -433,10 +435,10 @@ func TestPolicy(t *testing.T) {
 		mux := unicast.NewMux()
 		mux.Route("*", echo)
 		mux.RouteStream("*", unicast.StreamHandlerFunc(func(ctx context.Context, s *unicast.Stream) error { return nil }))
-		there := listen(t, w.node(t, "node2", identity.FilePolicy, "node:node1 send,stream orders.*\ntag:role=admin push,request *\n"), mux, unicast.Config{})
+		there := listen(t, w.node(t, "node2", pki.FilePolicy, "node:node1 send,stream orders.*\ntag:role=admin push,request *\n"), mux, unicast.Config{})
 		m := w.listen(t, "node1", echo, unicast.Config{})
 		d := w.world.node("boss")
-		d.id = w.identity(t, "boss", identity.Leaf{Tags: map[string]string{"role": "admin"}})
+		d.id = w.identity(t, "boss", pki.Leaf{Tags: map[string]string{"role": "admin"}})
 		boss := listen(t, d, echo, unicast.Config{})
 		ctx := within(t)
 		request := func(m *unicast.Messenger, topic string) error {
@@ -477,7 +479,7 @@ func TestOneCertificateMayHaveManyConnections(t *testing.T) {
 	t.Parallel()
 	w := newSecured(t)
 	w.listen(t, "node2", echo, unicast.Config{})
-	cfg := sp.Config{Identity: w.identity(t, "alice", identity.Leaf{}), Node: "node2", Logger: silent}
+	cfg := sp.Config{Identity: w.identity(t, "alice", pki.Leaf{}), Node: "node2", Logger: silent}
 	for range 32 {
 		conn, err := sp.DialRequestConn(within(t), w.url("node2", unicast.ServiceRep), cfg)
 		if err != nil {
@@ -495,7 +497,7 @@ func TestForbiddenRetryHasUnknownOutcome(t *testing.T) {
 		d := w.node(t, "node2")
 		var p *proxy
 		listen(t, d, on(func(context.Context, unicast.Message) ([]byte, error) {
-			write(t, filepath.Join(d.id.Dir(), identity.FilePolicy), "node:* send y\n")
+			write(t, filepath.Join(d.id.Dir(), pki.FilePolicy), "node:* send y\n")
 			_, err := d.id.Reload()
 			p.kill()
 			return nil, err
@@ -577,7 +579,7 @@ func TestReloads(t *testing.T) {
 		}
 		for range reloads {
 			for _, d := range []*directory{here, there} {
-				if _, err := w.authority.Issue(d.id.Dir(), d.name, identity.Leaf{}); err != nil {
+				if _, err := w.authority.Issue(d.id.Dir(), d.name, pki.Leaf{}); err != nil {
 					t.Fatal(err)
 				}
 				if changed, err := d.id.Reload(); !changed || err != nil {
@@ -607,7 +609,7 @@ func TestTopicSuggestionsRespectThePolicy(t *testing.T) {
 	mux := unicast.NewMux()
 	mux.Route("orders.new", echo)
 	mux.Route("borders.new", echo)
-	listen(t, w.node(t, "node2", identity.FilePolicy, "node:node1 send orders.*\n"), mux, unicast.Config{})
+	listen(t, w.node(t, "node2", pki.FilePolicy, "node:node1 send orders.*\n"), mux, unicast.Config{})
 	err := w.listen(t, "node1", nil, unicast.Config{}).Send(within(t), "node2", "orders.now", nil)
 	if e := wantFailure(t, err, unicast.NotDelivered); !strings.HasSuffix(e.Err.Error(), `did you mean "orders.new"?`) {
 		t.Error(err)

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/sp"
 )
 
@@ -19,7 +20,7 @@ func BenchmarkReceive(b *testing.B) {
 	for _, kind := range []codec.Kind{codec.KindPush, codec.KindRequest} {
 		for _, size := range []int{64, 1 << 10, 64 << 10} {
 			b.Run(fmt.Sprint(kind, " ", size), func(b *testing.B) {
-				m, err := Listen(nowhere{}, nil, Config{Logger: slog.New(slog.NewTextHandler(io.Discard, nil))})
+				m, err := ListenOn(nowhere{}, nil, Config{Logger: slog.New(slog.NewTextHandler(io.Discard, nil))})
 				if err != nil {
 					b.Fatal(err)
 				}
@@ -29,7 +30,7 @@ func BenchmarkReceive(b *testing.B) {
 					handled++
 					return msg.Body, nil
 				})
-				env := codec.Envelope{Kind: kind, ID: codec.NewID(7, 1), ToInstance: 42, Timeout: time.Second,
+				env := wirefmt.Envelope{Kind: kind, ID: wirefmt.NewID(7, 1), ToInstance: 42, Timeout: time.Second,
 					From: "node2", To: "node1", Topic: "invoice.create", Body: make([]byte, size)}
 				frame, err := env.Append(nil)
 				if err != nil {

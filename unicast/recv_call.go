@@ -4,8 +4,8 @@ import (
 	"context"
 	"time"
 
-	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/protocol"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 	"github.com/parley-mesh/parley/sp"
 	"github.com/parley-mesh/parley/unicast/internal/once"
@@ -32,7 +32,7 @@ type execution struct {
 }
 
 // newExecution returns the execution of a call that arrived at the given time.
-func (m *Messenger) newExecution(env *codec.Envelope, arrived time.Time) *execution {
+func (m *Messenger) newExecution(env *wirefmt.Envelope, arrived time.Time) *execution {
 	e := &execution{sent: arrived}
 	e.Parent, e.run.Context = m.ctx, &e.Lazy // the context outlives the connection, because a retry may collect the result
 	e.Until, e.neverShed = arrived.Add(m.cfg.handlingTime(env.Timeout)), !isSheddable(env)
@@ -41,7 +41,7 @@ func (m *Messenger) newExecution(env *codec.Envelope, arrived time.Time) *execut
 
 // receiveCall handles a call from another node. Senders retry calls, so a duplicate gets the answer of the original.
 // ctx is canceled when the connection closes.
-func (m *Messenger) receiveCall(ctx context.Context, env *codec.Envelope, in *sp.Inbound) once.Answer {
+func (m *Messenger) receiveCall(ctx context.Context, env *wirefmt.Envelope, in *sp.Inbound) once.Answer {
 	conn, e := inboundConnOf(in), m.newExecution(env, inbound.ReadAt(in))
 	e.sent, e.roundTrip = inbound.SentAt(in), conn.roundTrip()
 	// Only application calls need a permit. Jobs are limited by their slots, and internal calls are exempt.
@@ -58,7 +58,7 @@ func (m *Messenger) receiveCall(ctx context.Context, env *codec.Envelope, in *sp
 		// The original may have been handled, or the caller has canceled it, so the handler must not run.
 		e.leavePermit()
 		m.counters.of(env).forgotten.Add(1)
-		return once.Answer{Status: codec.StatusForgotten}
+		return once.Answer{Status: wirefmt.StatusForgotten}
 	case once.IsRunning:
 		detachWithBody(env, in)
 		a = m.awaitAnswer(ctx, env, waiters)
@@ -75,15 +75,15 @@ func (m *Messenger) receiveCall(ctx context.Context, env *codec.Envelope, in *sp
 
 // wasAbortedByClose reports whether a handler failed because the Messenger was closed. Such a failure gets no reply,
 // so that an Idempotent call can be retried on the next instance.
-func (m *Messenger) wasAbortedByClose(s codec.Status) bool {
-	return (s == codec.StatusHandlerError || s == codec.StatusForgotten) && m.ctx.Err() != nil
+func (m *Messenger) wasAbortedByClose(s wirefmt.Status) bool {
+	return (s == wirefmt.StatusHandlerError || s == wirefmt.StatusForgotten) && m.ctx.Err() != nil
 }
 
 const goexitText = "it exited its goroutine"
 
 // perform admits and handles a call that is not a duplicate. in is nil for a call from this node.
-func (m *Messenger) perform(e *execution, env *codec.Envelope, in *sp.Inbound) (a once.Answer) {
-	a = once.Answer{Status: codec.StatusHandlerPanic, Text: goexitText} // recorded if the handler calls runtime.Goexit
+func (m *Messenger) perform(e *execution, env *wirefmt.Envelope, in *sp.Inbound) (a once.Answer) {
+	a = once.Answer{Status: wirefmt.StatusHandlerPanic, Text: goexitText} // recorded if the handler calls runtime.Goexit
 	defer func() {
 		if !e.isPending {
 			m.finish(e, env, a)
@@ -103,17 +103,17 @@ func (m *Messenger) perform(e *execution, env *codec.Envelope, in *sp.Inbound) (
 
 // admitCall acquires what the handler of a call needs, and records it in e. If no handler may start now, it returns
 // false and the answer.
-func (m *Messenger) admitCall(e *execution, env *codec.Envelope, in *sp.Inbound) (_ once.Answer, ok bool) {
+func (m *Messenger) admitCall(e *execution, env *wirefmt.Envelope, in *sp.Inbound) (_ once.Answer, ok bool) {
 	e.gate = m.enterHandler(in)
 	if e.gate == nil {
 		// Shutdown has started, and only a few reserved topics are still served.
 		e.gate = m.lingering.enter(env.Topic)
 	}
 	if e.gate == nil {
-		return m.reject(env, codec.StatusClosing, ""), false
+		return m.reject(env, wirefmt.StatusClosing, ""), false
 	}
 	if m.ctx.Err() != nil {
-		return m.reject(env, codec.StatusBusy, "not started before the deadline"), false
+		return m.reject(env, wirefmt.StatusBusy, "not started before the deadline"), false
 	}
 	// Ignore keys on reserved topics, because any node can send to those regardless of the policy.
 	if env.Extras.Key != "" && !protocol.IsReserved(env.Topic) {
@@ -124,7 +124,7 @@ func (m *Messenger) admitCall(e *execution, env *codec.Envelope, in *sp.Inbound)
 	if env.Extras.TTL > 0 {
 		env.Extras.TTL -= time.Since(e.sent)
 		if env.Extras.TTL <= 0 {
-			return m.reject(env, codec.StatusBusy, wiretext.Expired), false
+			return m.reject(env, wirefmt.StatusBusy, wiretext.Expired), false
 		}
 	}
 	if isJob(env) {
@@ -139,12 +139,12 @@ func (m *Messenger) admitCall(e *execution, env *codec.Envelope, in *sp.Inbound)
 }
 
 // reject counts a message whose handler was not started, and returns its answer.
-func (m *Messenger) reject(env *codec.Envelope, s codec.Status, text string) once.Answer {
+func (m *Messenger) reject(env *wirefmt.Envelope, s wirefmt.Status, text string) once.Answer {
 	return once.Answer{Status: m.countResult(env, s), Text: text}
 }
 
 // finish records the answer of a call for its duplicates, and releases everything that e holds.
-func (m *Messenger) finish(e *execution, env *codec.Envelope, a once.Answer) {
+func (m *Messenger) finish(e *execution, env *wirefmt.Envelope, a once.Answer) {
 	if e.job != nil {
 		e.job.finish(env, a)
 		if isSheddable(env) {

@@ -1,6 +1,7 @@
 package unicast
 
 import (
+	"cmp"
 	"context"
 	"encoding/binary"
 	"errors"
@@ -9,10 +10,9 @@ import (
 	"strings"
 	"time"
 
-	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/internal/protocol/wiretext"
-	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/sp"
 	"github.com/parley-mesh/parley/unicast/internal/once"
 	"github.com/parley-mesh/parley/unicast/internal/peer"
@@ -22,7 +22,7 @@ import (
 
 // awaitAnswer waits for the result of the original message, of which env is a duplicate. It gives up when env times
 // out, or its connection or the Messenger closes.
-func (m *Messenger) awaitAnswer(ctx context.Context, env *codec.Envelope, h *once.Waiters) once.Answer {
+func (m *Messenger) awaitAnswer(ctx context.Context, env *wirefmt.Envelope, h *once.Waiters) once.Answer {
 	timer := time.NewTimer(m.cfg.handlingTime(env.Timeout))
 	defer timer.Stop()
 	select {
@@ -38,11 +38,11 @@ func (m *Messenger) awaitAnswer(ctx context.Context, env *codec.Envelope, h *onc
 // claimKey records the idempotency key of env in e, and returns true if it is the first message with that key.
 // Otherwise, it returns the answer: a duplicate gets the result of the first message, and a different message with the
 // same key is rejected.
-func (m *Messenger) claimKey(e *execution, env *codec.Envelope, in *sp.Inbound) (_ once.Answer, isFirst bool) {
+func (m *Messenger) claimKey(e *execution, env *wirefmt.Envelope, in *sp.Inbound) (_ once.Answer, isFirst bool) {
 	content := once.ContentOf(env)
 	record, isFirst := m.keys.Begin(env.From, env.Extras.Key, content)
 	if record == nil {
-		return m.reject(env, codec.StatusBusy, m.tooManyKeys("received").Error()), false
+		return m.reject(env, wirefmt.StatusBusy, m.tooManyKeys("received").Error()), false
 	}
 	if isFirst {
 		e.keyed = record
@@ -51,7 +51,7 @@ func (m *Messenger) claimKey(e *execution, env *codec.Envelope, in *sp.Inbound) 
 	first, running := m.keys.Read(record)
 	if first.Content != content {
 		m.counters.of(env).keyReused.Add(1)
-		return once.Answer{Status: codec.StatusMalformed, Text: keyReusedText(first, running != nil, content)}, false
+		return once.Answer{Status: wirefmt.StatusMalformed, Text: keyReusedText(first, running != nil, content)}, false
 	}
 	m.counters.of(env).duplicates.Add(1)
 	if running != nil {
@@ -65,14 +65,14 @@ func (m *Messenger) claimKey(e *execution, env *codec.Envelope, in *sp.Inbound) 
 	}
 	if first.IsEvicted {
 		text := "this repeats a message " + describeOutcome(first) + ", and the reply was too large to keep"
-		return once.Answer{Status: codec.StatusForgotten, Text: text}, false
+		return once.Answer{Status: wirefmt.StatusForgotten, Text: text}, false
 	}
 	return first.Answer, false
 }
 
-func (m *Messenger) onCancel(env *codec.Envelope) {
+func (m *Messenger) onCancel(env *wirefmt.Envelope) {
 	for b := env.Body; len(b) >= 8; b = b[8:] {
-		m.seen.Cancel(env.From, codec.NewID(env.ID.Instance(), binary.BigEndian.Uint64(b)))
+		m.seen.Cancel(env.From, wirefmt.NewID(env.ID.Instance(), binary.BigEndian.Uint64(b)))
 		m.counters.canceled.Add(1)
 	}
 }
@@ -87,7 +87,7 @@ func (m *Messenger) watchSenders() {
 
 // cancelOrphans cancels the handlers whose sender has failed or restarted, and runs until the Messenger is closed. It
 // checks once a second while handlers are running. The first check is immediate, so that the sender's instance is seen
-// in the Directory before a restart can replace it.
+// in the member list before a restart can replace it.
 func (m *Messenger) cancelOrphans() {
 	for {
 		select {
@@ -108,10 +108,7 @@ func (m *Messenger) cancelOrphans() {
 
 func (m *Messenger) listedInstance(node string) (instance uint64, failed bool) {
 	ep, err := m.dir.Lookup(node, ServiceRep)
-	if about := wiring.NodeInstance(nil); errors.As(err, &about) {
-		ep.Instance = about.NodeInstance()
-	}
-	return ep.Instance, peer.NodeFailed(err)
+	return cmp.Or(instanceOf(err), ep.Instance), peer.NodeFailed(err)
 }
 
 var errKeyRunning = errors.New("another message with the same key is still being handled")
@@ -120,8 +117,8 @@ var errKeyRunning = errors.New("another message with the same key is still being
 // StatusMalformed, which the sender reports as NotDelivered.
 const keyReusedPrefix = wiretext.KeyReused + ": "
 
-func isKeyReused(reply *codec.Reply) bool {
-	return reply.Status == codec.StatusMalformed && strings.HasPrefix(reply.Text, keyReusedPrefix)
+func isKeyReused(reply *wirefmt.Reply) bool {
+	return reply.Status == wirefmt.StatusMalformed && strings.HasPrefix(reply.Text, keyReusedPrefix)
 }
 
 func keyReusedText(first once.Original, isRunning bool, second once.Content) string {
@@ -139,14 +136,14 @@ func keyReusedText(first once.Original, isRunning bool, second once.Content) str
 
 func describeOutcome(first once.Original) string {
 	switch first.Answer.Status {
-	case codec.StatusOK:
+	case wirefmt.StatusOK:
 		if first.Content.Accepted {
 			return "which was accepted"
 		}
 		return "which was handled"
-	case codec.StatusHandlerError, codec.StatusHandlerPanic, codec.StatusReplyTooLarge:
+	case wirefmt.StatusHandlerError, wirefmt.StatusHandlerPanic, wirefmt.StatusReplyTooLarge:
 		return "whose handler failed"
-	case codec.StatusTimeout, codec.StatusForgotten:
+	case wirefmt.StatusTimeout, wirefmt.StatusForgotten:
 		return "which may have been handled"
 	}
 	return "which has just been rejected"

@@ -10,16 +10,18 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/limit/timeout"
 	"github.com/parley-mesh/parley/internal/monitor/failing"
 	"github.com/parley-mesh/parley/internal/protocol"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/sp"
 )
 
 // This file finds and calls the handler for a message, and converts its results to a reply.
 
-func (m *Messenger) handle(ctx context.Context, env *codec.Envelope, in *sp.Inbound) (s codec.Status, text string, body []byte) {
+func (m *Messenger) handle(ctx context.Context, env *wirefmt.Envelope, in *sp.Inbound) (s wirefmt.Status, text string, body []byte) {
 	if in != nil {
 		m.noteHandler()
 	}
@@ -28,7 +30,7 @@ func (m *Messenger) handle(ctx context.Context, env *codec.Envelope, in *sp.Inbo
 	defer func() {
 		if !returned {
 			// The handler panicked or called runtime.Goexit.
-			s, text = codec.StatusHandlerPanic, m.reportPanic(env, in, recover())
+			s, text = wirefmt.StatusHandlerPanic, m.reportPanic(env, in, recover())
 		}
 		m.countResult(env, s)
 		m.handling.Add(-1)
@@ -39,7 +41,7 @@ func (m *Messenger) handle(ctx context.Context, env *codec.Envelope, in *sp.Inbo
 	return s, text, body
 }
 
-func (m *Messenger) dispatch(ctx context.Context, env *codec.Envelope, in *sp.Inbound) (reply []byte, err error) {
+func (m *Messenger) dispatch(ctx context.Context, env *wirefmt.Envelope, in *sp.Inbound) (reply []byte, err error) {
 	if protocol.IsReserved(env.Topic) {
 		return m.routeReserved(ctx, env, in)
 	}
@@ -50,12 +52,12 @@ func (m *Messenger) dispatch(ctx context.Context, env *codec.Envelope, in *sp.In
 	var msg Message
 	if borrows {
 		detachWithBody(env, in)
-		msg.fill(env, in)
+		m.fill(&msg, env, in)
 		if e, ok := ctx.(*execution); ok {
 			e.lent = in != nil // the reply may alias the body
 		}
 	} else {
-		msg.fill(env, in)
+		m.fill(&msg, env, in)
 		msg.Body = ownedBody(in, env.Body)
 		detach(in)
 	}
@@ -89,7 +91,7 @@ func find(h Handler, topic string) (found Handler, borrows bool) {
 	}
 }
 
-func (m *Messenger) callHandler(ctx context.Context, h Handler, env *codec.Envelope, msg Message) ([]byte, error) {
+func (m *Messenger) callHandler(ctx context.Context, h Handler, env *wirefmt.Envelope, msg Message) ([]byte, error) {
 	limit := timeout.None
 	if m.cfg.exceedsLimit(env.Timeout) {
 		limit = m.cfg.HandleTimeout
@@ -116,17 +118,17 @@ func handleWithin(ctx context.Context, h Handler, limit time.Duration, msg Messa
 	return reply, limited.Explain(err)
 }
 
-func (m *Messenger) answerFor(ctx context.Context, env *codec.Envelope, in *sp.Inbound, reply []byte, err error) (s codec.Status, text string, body []byte) {
+func (m *Messenger) answerFor(ctx context.Context, env *wirefmt.Envelope, in *sp.Inbound, reply []byte, err error) (s wirefmt.Status, text string, body []byte) {
 	switch limit := m.cfg.maxReply(env.Topic); {
 	case err != nil:
 		s, text = statusOf(ctx, env, err), errorText(err)
-		if s == codec.StatusBusy {
+		if s == wirefmt.StatusBusy {
 			m.noteIfShed(m.name, env.Topic, err)
 		}
-		if s == codec.StatusBusy && m.wasCancelledHere(ctx, env, err) {
-			s = codec.StatusClosing // senders retry after this status
+		if s == wirefmt.StatusBusy && m.wasCancelledHere(ctx, env, err) {
+			s = wirefmt.StatusClosing // senders retry after this status
 		}
-		if s == codec.StatusNoHandler && env.Kind != codec.KindPush { // a push has no reply to carry the hint
+		if s == wirefmt.StatusNoHandler && env.Kind != codec.KindPush { // a push has no reply to carry the hint
 			text += m.topicHint(err, env.Kind.String(), in)
 		}
 		if exit, ok := errors.AsType[*wiring.ExitError](err); ok && env.Kind == codec.KindRequest {
@@ -135,7 +137,7 @@ func (m *Messenger) answerFor(ctx context.Context, env *codec.Envelope, in *sp.I
 	case env.Kind != codec.KindRequest:
 		// Only a Request has a reply.
 	case len(reply) > limit:
-		s, text = codec.StatusReplyTooLarge, (&codec.LimitError{What: "reply", Size: len(reply), Limit: limit}).Error()
+		s, text = wirefmt.StatusReplyTooLarge, (&codec.LimitError{What: "reply", Size: len(reply), Limit: limit}).Error()
 	default:
 		body = reply
 	}
@@ -145,13 +147,14 @@ func (m *Messenger) answerFor(ctx context.Context, env *codec.Envelope, in *sp.I
 
 // wasCancelledHere reports whether a handler rejected another node's call only because its context was canceled. The
 // caller may still be waiting, for example if this node wrongly considers it failed, and can safely retry.
-func (m *Messenger) wasCancelledHere(ctx context.Context, env *codec.Envelope, err error) bool {
+func (m *Messenger) wasCancelledHere(ctx context.Context, env *wirefmt.Envelope, err error) bool {
 	isCall := env.Kind != codec.KindPush && !env.Extras.Accept && env.From != "" && env.From != m.name
 	return isCall && ctx.Err() == context.Canceled && errors.Is(err, context.Cause(ctx))
 }
 
 // fill sets the fields of msg, which must be zero, from env. in is nil for a message from this node.
-func (msg *Message) fill(env *codec.Envelope, in *sp.Inbound) {
+func (m *Messenger) fill(msg *Message, env *wirefmt.Envelope, in *sp.Inbound) {
+	*friend.Own(&msg.messageFriend) = m.cfg.wired().Codec
 	msg.ID, msg.Kind, msg.From, msg.Plain = env.ID, env.Kind, env.From, env.From == ""
 	msg.Topic, msg.Group, msg.Headers, msg.Body = env.Topic, env.Extras.Job.Group, env.Headers, env.Body
 	msg.Proven = in == nil || in.Peer != ""
@@ -167,12 +170,12 @@ func (msg *Message) fill(env *codec.Envelope, in *sp.Inbound) {
 }
 
 // reportPanic logs and counts a handler's panic, and returns its text. v is the result of recover.
-func (m *Messenger) reportPanic(env *codec.Envelope, in *sp.Inbound, v any) string {
+func (m *Messenger) reportPanic(env *wirefmt.Envelope, in *sp.Inbound, v any) string {
 	if v == nil { // runtime.Goexit
 		v = goexitText
 	}
 	text := fmt.Sprint(v)
-	m.noteResult(env.Topic, codec.StatusHandlerError, errors.New("panic: "+text))
+	m.noteResult(env.Topic, wirefmt.StatusHandlerError, errors.New("panic: "+text))
 	m.quiet.Error("handler panicked", slog.String("peer", cmp.Or(env.From, remoteOf(in))),
 		slog.String("topic", env.Topic), slog.String("err", text), slog.String("stack", string(debug.Stack())))
 	return text
@@ -185,34 +188,34 @@ func remoteOf(in *sp.Inbound) string {
 	return fmt.Sprint(in.Remote)
 }
 
-func statusOf(ctx context.Context, env *codec.Envelope, err error) codec.Status {
+func statusOf(ctx context.Context, env *wirefmt.Envelope, err error) wirefmt.Status {
 	if chosen, ok := errors.AsType[replyStatus](err); ok && protocol.IsReserved(env.Topic) {
-		if s := chosen.ReplyStatus(); s > codec.StatusOK && s <= codec.StatusMalformed || s == codec.StatusForbidden {
+		if s := chosen.ReplyStatus(); s > wirefmt.StatusOK && s <= wirefmt.StatusMalformed || s == wirefmt.StatusForbidden {
 			return s
 		}
-		return codec.StatusHandlerError
+		return wirefmt.StatusHandlerError
 	}
 	switch {
 	case IsRejection(err) && errors.Is(err, ErrNoListener):
-		return codec.StatusNoHandler
+		return wirefmt.StatusNoHandler
 	case IsRejection(err):
-		return codec.StatusBusy
+		return wirefmt.StatusBusy
 	case errors.As(err, new(*Failure)):
 		// A Failure takes precedence, even if the error also wraps a context error.
 	case errors.Is(err, context.DeadlineExceeded) && hasExpired(ctx), errors.As(err, new(*timeout.Error)):
-		return codec.StatusTimeout
+		return wirefmt.StatusTimeout
 	case errors.Is(err, context.Canceled) && errors.Is(ctx.Err(), context.Canceled):
 		// The handler was canceled, and may have done part of its work. The sender reports this status as Unknown.
-		return codec.StatusForgotten
+		return wirefmt.StatusForgotten
 	case errors.Is(err, ErrNoResult) && !isPassedOn(err):
-		return codec.StatusForgotten
+		return wirefmt.StatusForgotten
 	}
-	return codec.StatusHandlerError
+	return wirefmt.StatusHandlerError
 }
 
 type replyStatus interface {
 	error
-	ReplyStatus() codec.Status
+	ReplyStatus() wirefmt.Status
 }
 
 // hasExpired reports whether the deadline of ctx has passed, even if its timer has not fired yet.
@@ -223,19 +226,19 @@ func hasExpired(ctx context.Context) bool {
 
 // OnNoListener sets a function that is called whenever a message from a node has no listener for its topic.
 // The function must not block or retain its arguments.
-func (a messengerAPI) OnNoListener(f func(from, topic string)) { a.m.onNoListener.Store(&f) }
+func (a messengerAPI) OnNoListener(f func(from, topic string)) { a.onNoListener.Store(&f) }
 
 // Failing returns the table that tracks failing handlers. All components of the node record their handlers'
 // results in it.
-func (a messengerAPI) Failing() *failing.Table { return &a.m.failing }
+func (a messengerAPI) Failing() *failing.Table { return &a.failing }
 
 // NoteHandled records the result of a handler that another package called. Rejections (see [IsRejection]) are
 // not recorded.
 func (a messengerAPI) NoteHandled(topic string, err error) {
 	switch {
 	case err == nil:
-		a.m.failing.Handled(topic)
+		a.failing.Handled(topic)
 	case !IsRejection(err):
-		a.m.noteResult(topic, codec.StatusHandlerError, err)
+		a.noteResult(topic, wirefmt.StatusHandlerError, err)
 	}
 }

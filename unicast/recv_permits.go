@@ -5,8 +5,8 @@ import (
 	"errors"
 	"time"
 
-	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/limit/overload"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/sp"
 	"github.com/parley-mesh/parley/unicast/internal/once"
 	"github.com/parley-mesh/parley/unicast/internal/peer"
@@ -17,7 +17,7 @@ import (
 
 // acquirePermit gives e one of the connection's permits, and waits for it if necessary. ctx is canceled when the
 // connection closes.
-func (m *Messenger) acquirePermit(ctx context.Context, conn *inboundConn, e *execution, env *codec.Envelope, in *sp.Inbound) (err error) {
+func (m *Messenger) acquirePermit(ctx context.Context, conn *inboundConn, e *execution, env *wirefmt.Envelope, in *sp.Inbound) (err error) {
 	if conn.releasePermit == nil {
 		conn.permits.Resize(m.cfg.concurrentCalls())
 		conn.releasePermit = func() { conn.permits.Finish(0) }
@@ -37,11 +37,11 @@ func (m *Messenger) acquirePermit(ctx context.Context, conn *inboundConn, e *exe
 }
 
 // rejectWithoutPermit returns the answer to a call for which acquirePermit has failed.
-func (m *Messenger) rejectWithoutPermit(env *codec.Envelope, cause error) once.Answer {
+func (m *Messenger) rejectWithoutPermit(env *wirefmt.Envelope, cause error) once.Answer {
 	if !errors.Is(cause, overload.ErrShed) {
 		return once.Answer{Status: noReply} // the caller has given up
 	}
 	err := peer.TooManyCalls(m.cfg.concurrentCalls(), cause)
 	m.noteIfShed(m.name, env.Topic, err)
-	return m.reject(env, codec.StatusBusy, err.Error())
+	return m.reject(env, wirefmt.StatusBusy, err.Error())
 }

@@ -10,6 +10,7 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/sp"
 )
 
@@ -72,7 +73,7 @@ func (p *plainEndpoints) onPush(ctx context.Context, in sp.Inbound) {
 // apply backpressure to the connection.
 func (p *plainEndpoints) receive(ctx, waiting context.Context, kind codec.Kind, slots chan struct{}, in *sp.Inbound) ([]byte, bool) {
 	m := p.m
-	env := codec.Envelope{Kind: kind, ID: m.nextID(), To: m.name, Timeout: math.MaxInt64} // SP messages have no deadline
+	env := wirefmt.Envelope{Kind: kind, ID: m.nextID(), To: m.name, Timeout: math.MaxInt64} // SP messages have no deadline
 	if len(in.Body) > 0 {
 		env.Body = in.Body
 	}
@@ -84,9 +85,9 @@ func (p *plainEndpoints) receive(ctx, waiting context.Context, kind codec.Kind, 
 		ctx = waiting // makes admit reject the message
 	}
 	s, text, reply := m.admit(ctx, &env, in)
-	if s != codec.StatusOK {
+	if s != wirefmt.StatusOK {
 		m.quiet.Warn("plain message was not handled", slog.String("from", fmt.Sprint(in.Remote)),
 			slog.String("kind", kind.String()), slog.String("status", s.String()), slog.String("err", text))
 	}
-	return reply, s == codec.StatusOK
+	return reply, s == wirefmt.StatusOK
 }

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/sp"
 	"github.com/parley-mesh/parley/unicast"
@@ -93,7 +94,7 @@ func TestPlainRequest(t *testing.T) {
 		return m.Body, nil
 	}), cfg)
 	req := w.plainReq(t, "node1")
-	envelope, _ := (&codec.Envelope{Kind: codec.KindPing, From: "x", To: "node1", Topic: "$x"}).Append(nil)
+	envelope, _ := (&wirefmt.Envelope{Kind: codec.KindPing, From: "x", To: "node1", Topic: "$x"}).Append(nil)
 	ids := make(map[codec.ID]bool)
 	for what, body := range map[string][]byte{
 		"empty":         {},

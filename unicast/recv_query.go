@@ -9,6 +9,7 @@ import (
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/limit/timeout"
 	"github.com/parley-mesh/parley/internal/protocol"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/internal/wiring"
 )
 
@@ -35,7 +36,7 @@ type finishedQuery struct {
 
 type queryKey struct{ from, id string }
 
-func queryIDOf(env *codec.Envelope) string {
+func queryIDOf(env *wirefmt.Envelope) string {
 	if env.Headers.IsZero() || env.Kind != codec.KindRequest || isJob(env) {
 		return ""
 	}
@@ -45,7 +46,7 @@ func queryIDOf(env *codec.Envelope) string {
 	return ""
 }
 
-func (m *Messenger) callQueryHandler(ctx context.Context, h Handler, env *codec.Envelope, msg Message, id string) ([]byte, error) {
+func (m *Messenger) callQueryHandler(ctx context.Context, h Handler, env *wirefmt.Envelope, msg Message, id string) ([]byte, error) {
 	key, state := queryKey{env.From, id}, protocol.QueryFailed // recorded if the handler panics
 	m.queries.begin(key)
 	defer func() { m.queries.end(key, state) }()

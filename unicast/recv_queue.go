@@ -11,6 +11,7 @@ import (
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/protocol"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/sp"
 	"github.com/parley-mesh/parley/unicast/internal/wait"
@@ -36,14 +37,14 @@ type backlog struct {
 }
 
 type backlogItem struct {
-	env     codec.Envelope
+	env     wirefmt.Envelope
 	in      *sp.Inbound // without the body; nil for a message from this node
 	gate    *wait.Gate  // entered for this message, so that Shutdown waits for it
 	arrived time.Time
 }
 
 // newBacklogItem returns an item that owns the body of env, so that it can outlive the call that delivered it.
-func newBacklogItem(env *codec.Envelope, in *sp.Inbound, gate *wait.Gate) backlogItem {
+func newBacklogItem(env *wirefmt.Envelope, in *sp.Inbound, gate *wait.Gate) backlogItem {
 	item := backlogItem{env: *env, gate: gate, arrived: time.Now()}
 	item.env.Body = ownedBody(in, env.Body)
 	if in != nil {
@@ -53,7 +54,7 @@ func newBacklogItem(env *codec.Envelope, in *sp.Inbound, gate *wait.Gate) backlo
 }
 
 func (item *backlogItem) size() int {
-	return len(item.env.Body) + headerBytes(item.env.Headers) + codec.EnvelopeOverhead
+	return len(item.env.Body) + headerBytes(item.env.Headers) + wirefmt.EnvelopeOverhead
 }
 
 // addLocked queues item, or fails with ErrClosed or ErrBusy. An empty backlog accepts a message of any size. The
@@ -139,10 +140,10 @@ func (x *backlogs) queued() (messages, bytes int) {
 
 // accept queues an Accepted message, or rejects it. It does neither, and returns done == false, if the handler is an
 // Inbox, which has its own queue.
-func (x *backlogs) accept(env *codec.Envelope, in *sp.Inbound) (s codec.Status, text string, done bool) {
+func (x *backlogs) accept(env *wirefmt.Envelope, in *sp.Inbound) (s wirefmt.Status, text string, done bool) {
 	m := x.m
 	h, s, text := m.checkTopic(env, in)
-	if s != codec.StatusOK {
+	if s != wirefmt.StatusOK {
 		return m.countResult(env, s), text, true
 	}
 	if _, queues := h.(*Inbox); queues {
@@ -150,17 +151,17 @@ func (x *backlogs) accept(env *codec.Envelope, in *sp.Inbound) (s codec.Status, 
 	}
 	item := newBacklogItem(env, in, m.enterHandler(in))
 	if item.gate == nil {
-		return m.countResult(env, codec.StatusClosing), "", true
+		return m.countResult(env, wirefmt.StatusClosing), "", true
 	}
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	switch x.addLocked(item) {
 	case nil:
-		return codec.StatusOK, "", true
+		return wirefmt.StatusOK, "", true
 	case ErrBusy:
-		s, text = codec.StatusBusy, "busy: too many accepted messages are waiting to be handled"
+		s, text = wirefmt.StatusBusy, "busy: too many accepted messages are waiting to be handled"
 	default:
-		s = codec.StatusClosing
+		s = wirefmt.StatusClosing
 	}
 	item.gate.Leave()
 	return m.countResult(env, s), text, true
@@ -228,7 +229,7 @@ func (x *handoffs) takerFor(h Handler) wiring.Taker[Message] {
 }
 
 // offer passes a push or an Accepted message to its taker, and reports whether there is one.
-func (x *handoffs) offer(ctx context.Context, env *codec.Envelope, in *sp.Inbound) bool {
+func (x *handoffs) offer(ctx context.Context, env *wirefmt.Envelope, in *sp.Inbound) bool {
 	if protocol.IsReserved(env.Topic) {
 		return false
 	}
@@ -241,7 +242,7 @@ func (x *handoffs) offer(ctx context.Context, env *codec.Envelope, in *sp.Inboun
 		x.m.noteHandler()
 	}
 	var msg Message
-	msg.fill(env, in)
+	x.m.fill(&msg, env, in)
 	msg.Body = ownedBody(in, env.Body)
 	x.give(ctx, t, msg)
 	return true
@@ -259,13 +260,13 @@ func (x *handoffs) give(ctx context.Context, t wiring.Taker[Message], msg Messag
 	t.Take(ctx, msg, func(err error) {
 		defer count.Remove()
 		timing.Stop(span)
-		x.countResult(&codec.Envelope{Kind: kind, From: from, Topic: topic}, err)
+		x.countResult(&wirefmt.Envelope{Kind: kind, From: from, Topic: topic}, err)
 	})
 }
 
-func (x *handoffs) countResult(env *codec.Envelope, err error) {
+func (x *handoffs) countResult(env *wirefmt.Envelope, err error) {
 	m := x.m
-	s, text := codec.StatusOK, ""
+	s, text := wirefmt.StatusOK, ""
 	panicked, isPanic := err.(panicError)
 	switch {
 	case err == nil:
@@ -275,7 +276,7 @@ func (x *handoffs) countResult(env *codec.Envelope, err error) {
 		m.quiet.Warn("accepted message was not handled in time", slog.String("peer", env.From), slog.String("topic", env.Topic))
 		return
 	case isPanic:
-		s, text = codec.StatusHandlerPanic, string(panicked)
+		s, text = wirefmt.StatusHandlerPanic, string(panicked)
 	default:
 		s, text = statusOf(m.ctx, env, err), errorText(err)
 	}
@@ -318,7 +319,7 @@ func (o topicOrder) handle(msg Message, done wiring.HandoffDone) {
 	m.handling.Add(1)
 	defer func() {
 		if !returned {
-			err = panicError(m.reportPanic(&codec.Envelope{From: msg.From, Topic: msg.Topic}, nil, recover()))
+			err = panicError(m.reportPanic(&wirefmt.Envelope{From: msg.From, Topic: msg.Topic}, nil, recover()))
 		}
 		m.handling.Add(-1)
 		done(err)

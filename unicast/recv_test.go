@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/auth/pki"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -36,7 +36,7 @@ func TestCachedRoutesFollowMuxAndPolicy(t *testing.T) {
 		expect(unicast.ErrNoListener)
 		mux.Route("t", echo)
 		expect(nil)
-		write(t, filepath.Join(d.id.Dir(), identity.FilePolicy), "node:* request t\n")
+		write(t, filepath.Join(d.id.Dir(), pki.FilePolicy), "node:* request t\n")
 		if _, err := d.id.Reload(); err != nil {
 			t.Fatal(err)
 		}
@@ -148,7 +148,7 @@ func TestPolicyChangeAppliesWithinBatchOfPushes(t *testing.T) {
 		d := w.node(t, "node2")
 		there := listen(t, d, on(func(_ context.Context, m unicast.Message) (_ []byte, err error) {
 			if string(m.Body) == "forbid" {
-				write(t, filepath.Join(d.id.Dir(), identity.FilePolicy), "node:* send t\n")
+				write(t, filepath.Join(d.id.Dir(), pki.FilePolicy), "node:* send t\n")
 				_, err = d.id.Reload()
 			}
 			time.Sleep(100 * time.Millisecond) // lets the other pushes arrive

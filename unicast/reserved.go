@@ -6,8 +6,8 @@ import (
 	"fmt"
 
 	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/internal/auth/access"
 	"github.com/parley-mesh/parley/internal/protocol"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/sp"
 )
 
@@ -17,9 +17,6 @@ type reservation struct {
 }
 
 func (m *Messenger) reserve(topic string, r reservation) error {
-	if access.IsProbeTopic(topic) {
-		return access.AnswerReserve(topic, m.cfg.identity)
-	}
 	if err := checkReserved(topic); err != nil {
 		return fmt.Errorf("unicast: reserve %q: %w", topic, err)
 	}
@@ -38,7 +35,7 @@ func checkReserved(topic string) error {
 	return codec.ValidTopic(topic)
 }
 
-func (m *Messenger) routeReserved(ctx context.Context, env *codec.Envelope, in *sp.Inbound) ([]byte, error) {
+func (m *Messenger) routeReserved(ctx context.Context, env *wirefmt.Envelope, in *sp.Inbound) ([]byte, error) {
 	found, _ := m.reserved.Load(env.Topic)
 	r, ok := found.(reservation)
 	if !ok {
@@ -57,48 +54,39 @@ func (m *Messenger) routeReserved(ctx context.Context, env *codec.Envelope, in *
 // Reserve routes messages on topic, which must begin with '$', to fn instead of the Handler. Passing a nil fn
 // removes the route without waiting for running calls. Reserve returns an error if the topic is invalid or
 // already reserved.
-//
-// Deprecated:
-// Internal to Parley. Use a [Mux] and an ordinary topic.
-func (m *Messenger) Reserve(topic string, fn func(ctx context.Context, from string, body []byte) ([]byte, error)) error {
-	return m.reserve(topic, reservation{fn: fn})
+func (a messengerAPI) Reserve(topic string, fn func(ctx context.Context, from string, body []byte) ([]byte, error)) error {
+	return a.reserve(topic, reservation{fn: fn})
 }
 
 // SendReserved is like [Messenger.Send], but sends to a reserved topic. It does not wait for a node that is
 // gone, and the body may exceed Config.MaxMessage by about 9 KiB.
-//
-// Deprecated:
-// Internal to Parley. Use [Messenger.Send].
-func (m *Messenger) SendReserved(ctx context.Context, node, topic string, body []byte) error {
+func (a messengerAPI) SendReserved(ctx context.Context, node, topic string, body []byte) error {
 	if err := checkReserved(topic); err != nil {
-		_, err := m.counters.addCall(codec.KindSend, node, body, nil, notDelivered("", err))
+		_, err := a.counters.addCall(codec.KindSend, node, body, nil, notDelivered("", err))
 		return err
 	}
-	_, err := m.callAnyTopic(ctx, codec.KindSend, node, topic, body, nil, m.cfg.maxReserved(), 0, nil)
+	_, err := a.callAnyTopic(ctx, codec.KindSend, node, topic, body, nil, a.cfg.maxReserved(), 0, nil)
 	return err
 }
 
 // RequestReserved is like [Messenger.SendReserved], but also returns the reply from the peer's function.
-//
-// Deprecated:
-// Internal to Parley. Use [Messenger.Request].
-func (m *Messenger) RequestReserved(ctx context.Context, node, topic string, body []byte) ([]byte, error) {
+func (a messengerAPI) RequestReserved(ctx context.Context, node, topic string, body []byte) ([]byte, error) {
 	if err := checkReserved(topic); err != nil {
-		return m.counters.addCall(codec.KindRequest, node, body, nil, notDelivered("", err))
+		return a.counters.addCall(codec.KindRequest, node, body, nil, notDelivered("", err))
 	}
-	return m.callAnyTopic(ctx, codec.KindRequest, node, topic, body, nil, m.cfg.maxReserved(), 0, nil)
+	return a.callAnyTopic(ctx, codec.KindRequest, node, topic, body, nil, a.cfg.maxReserved(), 0, nil)
 }
 
 // reservedFunc handles the messages on a reserved topic. It takes ownership of body. If the returned error has
-// a method ReplyStatus() codec.Status that returns a known failure status, the reply carries that status.
+// a method ReplyStatus() wirefmt.Status that returns a known failure status, the reply carries that status.
 type reservedFunc = func(ctx context.Context, from string, body []byte) ([]byte, error)
 
 // ReserveBorrowing is like [Messenger.Reserve], but does not copy the body. fn must not retain body or return
 // it as the reply.
 func (a messengerAPI) ReserveBorrowing(topic string, fn reservedFunc) error {
-	return a.m.reserve(topic, reservation{fn: fn, borrows: true})
+	return a.reserve(topic, reservation{fn: fn, borrows: true})
 }
 
 // MaxReserved returns the maximum body size for a reserved topic, in bytes. It is Config.MaxMessage plus about
 // 9 KiB, up to 16 MiB.
-func (a messengerAPI) MaxReserved() int { return a.m.cfg.maxReserved() }
+func (a messengerAPI) MaxReserved() int { return a.cfg.maxReserved() }

@@ -4,8 +4,8 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/protocol"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/unicast/internal/once"
 )
@@ -14,7 +14,7 @@ import (
 
 // beginKeyed registers a call that has a key, and returns nil for other calls. An Idempotent call may be handled twice,
 // so it is not registered.
-func (m *Messenger) beginKeyed(env *codec.Envelope, owner string, isIdempotent bool) (*once.KeyedCall, error) {
+func (m *Messenger) beginKeyed(env *wirefmt.Envelope, owner string, isIdempotent bool) (*once.KeyedCall, error) {
 	if env.Extras.Key == "" || isIdempotent || protocol.IsReserved(env.Topic) {
 		return nil, nil
 	}

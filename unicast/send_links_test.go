@@ -60,7 +60,7 @@ type links struct {
 func newLinks(rt *rapid.T) *links {
 	l := &links{w: newWorld(), handled: make(map[int]int), outcomes: make(map[int]bool)}
 	l.dir = l.w.node("node2")
-	there, err := unicast.Listen(l.dir, on(l.handle), unicast.Config{Logger: silent})
+	there, err := unicast.ListenOn(l.dir, on(l.handle), unicast.Config{Logger: silent})
 	if err != nil {
 		rt.Fatal(err)
 	}
@@ -77,7 +77,7 @@ func newLinks(rt *rapid.T) *links {
 		}
 	}
 	l.advertise(l.routes[0][0].Addr(), l.routes[0][1].Addr())
-	l.m, err = unicast.Listen(l.w.node("node1"), nil, unicast.Config{Logger: silent, Heartbeat: 15 * time.Millisecond})
+	l.m, err = unicast.ListenOn(l.w.node("node1"), nil, unicast.Config{Logger: silent, Heartbeat: 15 * time.Millisecond})
 	if err != nil {
 		rt.Fatal(err)
 	}

@@ -7,6 +7,7 @@ import (
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/limit/slots"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/unicast/internal/peer"
 	"github.com/parley-mesh/parley/unicast/internal/wait"
 )
@@ -21,7 +22,7 @@ type loopback struct {
 
 func (*loopback) FarRoundTrip() time.Duration { return 0 }
 
-func (o *loopback) exchange(c *callState, m *Messenger, env codec.Envelope) ([]byte, *Error) {
+func (o *loopback) exchange(c *callState, m *Messenger, env wirefmt.Envelope) ([]byte, *Error) {
 	ctx := c.ctx
 	var slot slots.Slot
 	if env.Kind != codec.KindPing {
@@ -50,12 +51,12 @@ func (o *loopback) exchange(c *callState, m *Messenger, env codec.Envelope) ([]b
 	slot.Sent = time.Now()
 	env.Timeout = c.timeout(slot.Sent)
 	env.Body = copied(env.Body)
-	replies := make(chan codec.Reply, 1)
+	replies := make(chan wirefmt.Reply, 1)
 	e := m.newExecution(&env, time.Now())
 	started := m.tasks.Start(func() {
-		reply := codec.Reply{Status: codec.StatusHandlerPanic, Text: goexitText}
+		reply := wirefmt.Reply{Status: wirefmt.StatusHandlerPanic, Text: goexitText}
 		defer func() {
-			slot.IsAnswered = (reply.Status == codec.StatusOK || reply.Status == codec.StatusHandlerError) && time.Since(slot.Sent) < env.Timeout
+			slot.IsAnswered = (reply.Status == wirefmt.StatusOK || reply.Status == wirefmt.StatusHandlerError) && time.Since(slot.Sent) < env.Timeout
 			slot.Release()
 			replies <- reply
 		}()
@@ -86,7 +87,7 @@ func (o *loopback) exchange(c *callState, m *Messenger, env codec.Envelope) ([]b
 	}
 }
 
-func (o *loopback) push(ctx context.Context, m *Messenger, env *codec.Envelope) *Error {
+func (o *loopback) push(ctx context.Context, m *Messenger, env *wirefmt.Envelope) *Error {
 	if !o.pushing.Enter() {
 		return notDelivered("", ErrClosed)
 	}

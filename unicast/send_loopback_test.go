@@ -94,7 +94,7 @@ func TestOwnHandlerMayOutliveTheCall(t *testing.T) {
 		wantFailure(t, m.Send(ctx, "node1", "", nil), unicast.NotDelivered, unicast.ErrBusy)
 		close(let)
 		err := m.Send(within(t), "node1", "exit", nil)
-		wantFailure(t, err, unicast.Handled)
+		wantFailure(t, err, unicast.HandlerFailed)
 		if remote, ok := errors.AsType[*unicast.RemoteError](err); !ok || !remote.Panic {
 			t.Errorf("handler that called Goexit: got %v, want a RemoteError with Panic", err)
 		}

@@ -7,6 +7,9 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol"
+	"github.com/parley-mesh/parley/internal/protocol/valid"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/unicast/internal/once"
 	"github.com/parley-mesh/parley/unicast/internal/peer"
@@ -23,10 +26,11 @@ type callOptions struct {
 	hasTTL      bool
 	via         *string   // set by ReportVia; may be nil
 	expires     time.Time // when ttl expires
-	extras      codec.Extras
+	extras      wirefmt.Extras
 	hasKey      bool
-	keyed       *once.KeyedCall // see beginKeyed; may be nil
-	node        *string         // set by ReportNode; may be nil
+	keyed       *once.KeyedCall    // see beginKeyed; may be nil
+	node        *string            // set by ReportNode; may be nil
+	report      *wiring.CallReport // for the interceptor
 	owner       string
 	owned       bool
 	claim       *feedClaim
@@ -99,7 +103,7 @@ func TTL(d time.Duration) CallOption {
 var errAcceptedRequest = errors.New("the Accepted option applies only to Send, because a Request waits for a reply")
 
 func (o *callOptions) begin(kind codec.Kind, node string) error {
-	if codec.IsGroup(node) {
+	if protocol.IsGroup(node) {
 		node = "" // no member has been chosen yet
 	} else if o.owned {
 		return errOwnerOfNode
@@ -111,7 +115,7 @@ func (o *callOptions) begin(kind codec.Kind, node string) error {
 	if o.hasKey && o.extras.Key == "" {
 		return &codec.NameError{What: "key", Reason: "is empty", Allowed: "1 to 64 bytes of UTF-8 without control characters"}
 	}
-	if err := codec.ValidKey(o.extras.Key); err != nil {
+	if err := valid.Key(o.extras.Key); err != nil {
 		return err
 	}
 	if o.hasTTL {
@@ -127,10 +131,13 @@ func (o *callOptions) reportNode(node string) {
 	if o.node != nil {
 		*o.node = node
 	}
+	if o.report != nil {
+		o.report.Node = node
+	}
 }
 
 // expired reports whether the TTL has expired. It also sets the TTL of env to the remaining time.
-func (o *callOptions) expired(now time.Time, env *codec.Envelope) bool {
+func (o *callOptions) expired(now time.Time, env *wirefmt.Envelope) bool {
 	if !o.hasTTL {
 		return false
 	}
@@ -177,14 +184,16 @@ func WithHeaders(ctx context.Context, h codec.Headers) context.Context {
 }
 
 // checkHeaders returns an error if the receiver of env is too old to accept its headers.
-func (m *Messenger) checkHeaders(env *codec.Envelope) error {
-	if err := wiring.CheckHeadersFor(m.deps.versions, env.To, env.Headers); err != nil {
+func (m *Messenger) checkHeaders(env *wirefmt.Envelope) error {
+	if err := wiring.CheckHeadersFor(m.dir, env.To, env.Headers); err != nil {
 		return &refusal{err.Error(), ErrNotUnderstood}
 	}
 	return nil
 }
 
-func headerBytes(h codec.Headers) int { return h.Size() - codec.Headers{}.Size() }
+func headerBytes(h codec.Headers) int {
+	return wirefmt.HeadersSize(h) - wirefmt.HeadersSize(codec.Headers{})
+}
 
 // Trace is a [CallOption] for Send, Request and Ping. The function is called on the caller's goroutine after
 // each step of the call, with the step's error if it failed. The steps are:

@@ -12,6 +12,8 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/friend"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/sp"
 	"github.com/parley-mesh/parley/unicast"
@@ -63,7 +65,7 @@ func TestMessagesWithSameKeyAreHandledOnce(t *testing.T) {
 		}
 		// A handler error is remembered too.
 		for range 2 {
-			wantFailure(t, m.Send(within(t), node, "fail", nil, unicast.Key("b")), unicast.Handled)
+			wantFailure(t, m.Send(within(t), node, "fail", nil, unicast.Key("b")), unicast.HandlerFailed)
 		}
 		testwait.Receive(t, "it failed", h.arrived)
 		if len(h.arrived) > 0 {
@@ -103,7 +105,7 @@ func TestNoKeysOnReservedTopics(t *testing.T) {
 	w := newWorld()
 	there := w.listen(t, "node2", noListener, unicast.Config{})
 	var handled atomic.Int32
-	if err := there.Reserve("$sys", func(context.Context, string, []byte) ([]byte, error) {
+	if err := friend.Of(there).Reserve("$sys", func(context.Context, string, []byte) ([]byte, error) {
 		handled.Add(1)
 		return nil, nil
 	}); err != nil {
@@ -115,7 +117,7 @@ func TestNoKeysOnReservedTopics(t *testing.T) {
 	}
 	defer conn.Close()
 	for i := range int32(2) {
-		env := codec.Envelope{Kind: codec.KindSend, ID: codec.NewID(7, uint64(i+1)), From: "x", To: "node2", Topic: "$sys", Timeout: waitLimit}
+		env := wirefmt.Envelope{Kind: codec.KindSend, ID: wirefmt.NewID(7, uint64(i+1)), From: "x", To: "node2", Topic: "$sys", Timeout: waitLimit}
 		env.Extras.Key = "k"
 		b, err := env.Append(nil)
 		if err == nil {
@@ -158,7 +160,7 @@ func TestTTL(t *testing.T) {
 		}
 		there.Close()
 		for name, goes := range map[string]func(*nodeState){
-			"gone":       func(p *nodeState) { p.err = goneError{errLeft, time.Now()} },
+			"gone":       func(p *nodeState) { p.err = goneNow(errLeft) },
 			"turns away": func(p *nodeState) { p.err = nil },
 		} {
 			w.change("node2", func(p *nodeState) {

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/sp"
 	"github.com/parley-mesh/parley/unicast"
@@ -137,14 +138,14 @@ func TestHandlerOutcomes(t *testing.T) {
 		cause   error
 		text    string
 	}{
-		{"error", unicast.Handled, nil, ": its handler failed: out of paper (HANDLER FAILED)"},
-		{"long", unicast.Handled, nil, "ää (HANDLER FAILED)"},
-		{"panic", unicast.Handled, nil, ": its handler panicked: kaboom (HANDLER FAILED)"},
+		{"error", unicast.HandlerFailed, nil, ": its handler failed: out of paper (HANDLER FAILED)"},
+		{"long", unicast.HandlerFailed, nil, "ää (HANDLER FAILED)"},
+		{"panic", unicast.HandlerFailed, nil, ": its handler panicked: kaboom (HANDLER FAILED)"},
 		{"nobody", unicast.NotDelivered, unicast.ErrNoListener, ": print: no listener (NOT DELIVERED)"},
 		{"full", unicast.NotDelivered, unicast.ErrBusy, ": busy (NOT DELIVERED)"},
 		// node3's refusal must not make the message to node2 count as not delivered.
-		{"nested", unicast.Handled, nil, "no listener (NOT DELIVERED) (HANDLER FAILED)"},
-		{"large", unicast.Handled, nil, ": its handler failed: reply is 1048577 bytes, the limit is 1048576 bytes (HANDLER FAILED)"},
+		{"nested", unicast.HandlerFailed, nil, "no listener (NOT DELIVERED) (HANDLER FAILED)"},
+		{"large", unicast.HandlerFailed, nil, ": its handler failed: reply is 1048577 bytes, the limit is 1048576 bytes (HANDLER FAILED)"},
 	} {
 		for _, node := range []string{"node2", "node1"} {
 			t.Run(row.topic+" "+node, func(t *testing.T) {
@@ -156,7 +157,7 @@ func TestHandlerOutcomes(t *testing.T) {
 				if !strings.HasSuffix(err.Error(), row.text) {
 					t.Errorf("error is %q, want …%q", err, row.text)
 				}
-				if remote, ok := errors.AsType[*unicast.RemoteError](err); row.outcome == unicast.Handled {
+				if remote, ok := errors.AsType[*unicast.RemoteError](err); row.outcome == unicast.HandlerFailed {
 					if !ok || remote.Node != node || remote.Topic != row.topic || remote.Panic != (row.topic == "panic") {
 						t.Errorf("got RemoteError %+v, want the call's node and topic, and Panic only for a panic", remote)
 					}
@@ -206,14 +207,14 @@ func TestHandlerTimeout(t *testing.T) {
 			return nil, ctx.Err()
 		})
 		w.listen(t, "node2", late, unicast.Config{})
-		env := codec.Envelope{Kind: codec.KindSend, ID: codec.NewID(7, 7), From: "x", To: "node2", Timeout: time.Millisecond}
+		env := wirefmt.Envelope{Kind: codec.KindSend, ID: wirefmt.NewID(7, 7), From: "x", To: "node2", Timeout: time.Millisecond}
 		reply := rawRequest(t, w.url("node2", unicast.ServiceRep), &env)
-		if reply.Status != codec.StatusTimeout || reply.ID != env.ID {
+		if reply.Status != wirefmt.StatusTimeout || reply.ID != env.ID {
 			t.Fatalf("got reply %+v, want StatusTimeout with the request's ID", reply)
 		}
 		// A sender that is still waiting reports that status as a timeout with an unknown outcome.
-		fake := w.fakeReplier(t, "fake", func(env codec.Envelope) []byte {
-			return encoded(&codec.Reply{ID: env.ID, Status: codec.StatusTimeout, Text: "too late"})
+		fake := w.fakeReplier(t, "fake", func(env wirefmt.Envelope) []byte {
+			return encoded(&wirefmt.Reply{ID: env.ID, Status: wirefmt.StatusTimeout, Text: "too late"})
 		})
 		defer fake.Close()
 		m := w.listen(t, "node1", nil, unicast.Config{})
@@ -280,7 +281,7 @@ func TestOutcomesAreTrue(t *testing.T) {
 			if times != 1 {
 				t.Errorf("message %d was acknowledged but not handled", i)
 			}
-		case e == nil || e.Outcome == unicast.Handled:
+		case e == nil || e.Outcome == unicast.HandlerFailed:
 			t.Errorf("message %d: %v", i, err)
 		default:
 			outcomes[e.Outcome.String()]++
@@ -362,8 +363,8 @@ func TestHandlerDeadlineIsCappedWhateverTheSenderClaims(t *testing.T) {
 		for i, row := range []struct{ claimed, most time.Duration }{
 			{0, time.Minute}, {time.Second, time.Second}, {49 * 24 * time.Hour, time.Hour},
 		} {
-			rawRequest(t, w.url("node2", unicast.ServiceRep), &codec.Envelope{
-				Kind: codec.KindSend, ID: codec.NewID(7, uint64(i)), From: "x", To: "node2", Timeout: row.claimed,
+			rawRequest(t, w.url("node2", unicast.ServiceRep), &wirefmt.Envelope{
+				Kind: codec.KindSend, ID: wirefmt.NewID(7, uint64(i)), From: "x", To: "node2", Timeout: row.claimed,
 			})
 			deadline := testwait.Receive(t, "deadline", deadlines)
 			if deadline.IsZero() || time.Until(deadline) > row.most {
@@ -400,7 +401,7 @@ func TestNestedRefusalsAreFailures(t *testing.T) {
 		m := newWorld().listen(t, "node1", on(func(context.Context, unicast.Message) ([]byte, error) {
 			return nil, errors.Join(errors.New("billing"), nested)
 		}), unicast.Config{})
-		wantFailure(t, m.Send(within(t), "node1", "", nil), unicast.Handled)
+		wantFailure(t, m.Send(within(t), "node1", "", nil), unicast.HandlerFailed)
 	}
 }
 

@@ -30,7 +30,7 @@ func TestSilentPeerCannotBlockCallPastItsContext(t *testing.T) {
 			var wg sync.WaitGroup
 			check := func(err, cause error) {
 				e, ok := errors.AsType[*unicast.Error](err)
-				if !ok || !errors.Is(err, cause) || e.Outcome == unicast.Handled ||
+				if !ok || !errors.Is(err, cause) || e.Outcome == unicast.HandlerFailed ||
 					e.Outcome == unicast.Unknown && greeting == "" {
 					t.Errorf("got %v, want cause %v and an outcome that matches the peer's state", err, cause)
 				}

@@ -15,6 +15,7 @@ import (
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/friend"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/unicast"
 )
@@ -51,7 +52,7 @@ func TestHandlersCallDuringShutdown(t *testing.T) {
 					_, err := work(ctx)
 					return err
 				}))
-				m.Reserve("$work", func(ctx context.Context, _ string, _ []byte) ([]byte, error) { return work(ctx) })
+				friend.Of(m).Reserve("$work", func(ctx context.Context, _ string, _ []byte) ([]byte, error) { return work(ctx) })
 
 				switch ctx := within(t); kind {
 				case "send":
@@ -69,7 +70,7 @@ func TestHandlersCallDuringShutdown(t *testing.T) {
 					}
 					go func() { s.Recv(ctx); s.Close() }()
 				case "reserved":
-					go caller.SendReserved(ctx, "node2", "$work", nil)
+					go friend.Of(caller).SendReserved(ctx, "node2", "$work", nil)
 				case "plain push":
 					newRawPusher(t, w.url("node2", unicast.ServicePlainPull)).push(1)
 				case "plain request":
@@ -186,8 +187,8 @@ func TestRepeatedKeyWhileClosing(t *testing.T) {
 		time.Sleep(time.Second)
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
-		if reply, err := rawBytes(t, ctx, w.url("node2", unicast.ServiceRep), frame(&codec.Envelope{Kind: codec.KindSend,
-			ID: codec.NewID(7, 1), From: "node1", To: "node2", Timeout: time.Millisecond, Extras: codec.Extras{Key: "k"}})); err == nil {
+		if reply, err := rawBytes(t, ctx, w.url("node2", unicast.ServiceRep), frame(&wirefmt.Envelope{Kind: codec.KindSend,
+			ID: wirefmt.NewID(7, 1), From: "node1", To: "node2", Timeout: time.Millisecond, Extras: wirefmt.Extras{Key: "k"}})); err == nil {
 			t.Errorf("answered before the result was known: %q", reply)
 		}
 		time.AfterFunc(time.Second, func() { there.Close() })
@@ -254,7 +255,7 @@ func TestCallFromANodeThatHasJustJoined(t *testing.T) {
 		}
 		time.Sleep(time.Minute)
 		begun := time.Now()
-		wantFailure(t, m.Send(within(t), "node2", "nobody", nil), unicast.Handled)
+		wantFailure(t, m.Send(within(t), "node2", "nobody", nil), unicast.HandlerFailed)
 		if waited := time.Since(begun); waited > 100*time.Millisecond {
 			t.Errorf("waited %v for an unknown name, want at most 100ms", waited)
 		}

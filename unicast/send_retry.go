@@ -11,6 +11,7 @@ import (
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/net/sockerr"
 	"github.com/parley-mesh/parley/internal/protocol"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/sp"
 	"github.com/parley-mesh/parley/unicast/internal/peer"
@@ -31,7 +32,7 @@ const (
 	final    retryClass = iota // no retry can help
 	notSent                    // the connection closed before the message was completely written
 	lost                       // the connection closed after the message was written
-	absent                     // the Directory has no endpoint for the node
+	absent                     // the member list has no endpoint for the node
 	noLink                     // no connection could be made
 	rejected                   // the node is shutting down, or a different node or instance replied
 )
@@ -55,7 +56,7 @@ type retry struct {
 //
 // If address returns an error, env must not be sent: it has expired, its headers do not fit, or an earlier instance may
 // have handled it.
-func (m *Messenger) address(c *callState, env *codec.Envelope, l *peer.Link, now time.Time) error {
+func (m *Messenger) address(c *callState, env *wirefmt.Envelope, l *peer.Link, now time.Time) error {
 	r, o, instance := &c.retry, &c.options, l.Endpoint.Instance
 	env.ToInstance, env.Timeout = instance, c.timeout(now)
 	if o.expired(now, env) {
@@ -78,7 +79,7 @@ func (m *Messenger) address(c *callState, env *codec.Envelope, l *peer.Link, now
 		}
 	}
 	if !r.mayBeHandled && env.Topic != protocol.TopicStream { // stream frames do not use the receiver's sequence numbers
-		env.ID, r.first = codec.NewID(m.instance, l.NextNumber()), now
+		env.ID, r.first = wirefmt.NewID(m.instance, l.NextNumber()), now
 	}
 	if r.attempts > 0 {
 		env.Extras.Resent, env.Extras.Age = r.mayBeHandled, 0
@@ -91,7 +92,7 @@ func (m *Messenger) address(c *callState, env *codec.Envelope, l *peer.Link, now
 	return nil
 }
 
-func (m *Messenger) exchange(c *callState, env *codec.Envelope) ([]byte, *Error) {
+func (m *Messenger) exchange(c *callState, env *wirefmt.Envelope) ([]byte, *Error) {
 	reply, failure, class := m.attemptUnlessKilled(c, env)
 	if failure == nil {
 		return reply, nil
@@ -99,7 +100,7 @@ func (m *Messenger) exchange(c *callState, env *codec.Envelope) ([]byte, *Error)
 	return m.retryAfter(c, env, class, failure)
 }
 
-func (m *Messenger) retryAfter(c *callState, env *codec.Envelope, class retryClass, failure *Error) (reply []byte, _ *Error) {
+func (m *Messenger) retryAfter(c *callState, env *wirefmt.Envelope, class retryClass, failure *Error) (reply []byte, _ *Error) {
 	for failure != nil {
 		if last := m.awaitRetry(c, env, class, failure); last != nil {
 			if last.Outcome == Unknown && errors.Is(c.ctx.Err(), context.Canceled) {
@@ -121,7 +122,7 @@ func (m *Messenger) waitsForRestart(c *callState) bool {
 
 // attemptUnlessKilled makes the next attempt. A call that does not wait for a restart fails as soon as the node's port
 // refuses connections, which is seconds before the node is listed as failed.
-func (m *Messenger) attemptUnlessKilled(c *callState, env *codec.Envelope) ([]byte, *Error, retryClass) {
+func (m *Messenger) attemptUnlessKilled(c *callState, env *wirefmt.Envelope) ([]byte, *Error, retryClass) {
 	if env.Kind != codec.KindPing && !m.waitsForRestart(c) {
 		waiting, stop := c.waiting()
 		defer stop()
@@ -137,7 +138,7 @@ func (m *Messenger) attemptUnlessKilled(c *callState, env *codec.Envelope) ([]by
 
 // awaitRetry waits until the next attempt of a failed call is due, and returns nil. If the call must not be retried,
 // it returns the final error.
-func (m *Messenger) awaitRetry(c *callState, env *codec.Envelope, f retryClass, failure *Error) *Error {
+func (m *Messenger) awaitRetry(c *callState, env *wirefmt.Envelope, f retryClass, failure *Error) *Error {
 	r := &c.retry
 	r.attempts++
 	c.used = true
@@ -184,7 +185,7 @@ func (m *Messenger) awaitRetry(c *callState, env *codec.Envelope, f retryClass, 
 
 // retryUntil reports whether a call may be retried, and until when. A zero time means until the call's context is
 // done.
-func (m *Messenger) retryUntil(c *callState, env *codec.Envelope, f retryClass, failure *Error) (until time.Time, ok bool) {
+func (m *Messenger) retryUntil(c *callState, env *wirefmt.Envelope, f retryClass, failure *Error) (until time.Time, ok bool) {
 	r := &c.retry
 	switch f {
 	case absent:
@@ -194,7 +195,7 @@ func (m *Messenger) retryUntil(c *callState, env *codec.Envelope, f retryClass, 
 		until = m.expectedUntil(env.To, failure.Err, c.options.restartWait)
 		return until, time.Now().Before(until)
 	case noLink:
-		// The node is in the Directory, so a later dial may succeed, unless the error is local or the instance is gone.
+		// The node is in the member list, so a later dial may succeed, unless the error is local or the instance is gone.
 		return until, !peer.IsLocal(failure) && (m.waitsForRestart(c) || !sockerr.Refused(failure))
 	case rejected:
 		// The node is probably restarting, so wait up to Config.RestartWait for its next instance.
@@ -239,7 +240,7 @@ func (m *Messenger) noteHandler() {
 	}
 }
 
-// delayRetry waits for the backoff before the next attempt, or until the Directory's entry for node changes. If it
+// delayRetry waits for the backoff before the next attempt, or until the member list's entry for node changes. If it
 // returns an error, the call must fail.
 func (m *Messenger) delayRetry(c *callState, node string, f retryClass, until time.Time) error {
 	r := &c.retry
@@ -247,7 +248,7 @@ func (m *Messenger) delayRetry(c *callState, node string, f retryClass, until ti
 	var delay time.Duration
 	switch {
 	case f == absent:
-		// A retry cannot succeed until the Directory changes.
+		// A retry cannot succeed until the member list changes.
 		if beforeErr == nil {
 			return nil
 		}
@@ -304,7 +305,7 @@ func classOf(failure *Error, node string) retryClass {
 	switch {
 	case failure == nil:
 		return final
-	case failure.URL == "": // the Directory has no endpoint
+	case failure.URL == "": // the member list has no endpoint
 		return absent
 	case errors.Is(failure, ErrIdentity):
 		// Either the node failed to authenticate, or a different node is at its old address.

@@ -10,20 +10,17 @@ import (
 	"testing"
 	"time"
 
+	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/sp"
+	"github.com/parley-mesh/parley/test/tools/fakenode"
 	"github.com/parley-mesh/parley/unicast"
 )
 
-// A goneError is a Directory's error for a node that has left or failed.
-type goneError struct {
-	error
-	since time.Time
-}
-
-func (e goneError) GoneSince() (time.Time, bool) { return e.since, true }
-func (e goneError) Unwrap() error                { return e.error }
+// goneNow returns the error of a lookup for a node that has just left or failed.
+func goneNow(cause error) error { return &cluster.LookupError{Err: cause, Since: time.Now()} }
 
 // tally counts how often each message was handled, by its body.
 type tally struct {
@@ -70,7 +67,7 @@ func TestRefusedDialIsTriedAgain(t *testing.T) {
 // A call waits for a node that has left, failed or withdrawn its endpoints to come back.
 func TestNodeIsAwaited(t *testing.T) {
 	gone := func(err error) func(*nodeState) {
-		return func(p *nodeState) { p.err = goneError{err, time.Now()} }
+		return func(p *nodeState) { p.err = goneNow(err) }
 	}
 	for _, row := range []struct {
 		name string
@@ -118,7 +115,7 @@ func TestOnlyIdempotentCallIsResentToNewInstance(t *testing.T) {
 	go func() { plain <- m.Send(within(t), "node2", "", []byte("plain")) }()
 	go func() { idempotent <- m.Send(within(t), "node2", "", []byte("idempotent"), unicast.Idempotent) }()
 	first := []unicast.Message{testwait.Receive(t, "one arrives", h.arrived), testwait.Receive(t, "two arrive", h.arrived)}
-	w.change("node2", func(p *nodeState) { p.err = goneError{errLeft, time.Now()} })
+	w.change("node2", func(p *nodeState) { p.err = goneNow(errLeft) })
 	there.Close() // like a crash
 	wantFailure(t, testwait.Receive(t, "the call returns", plain), unicast.Unknown)
 	next := newBlock()
@@ -134,7 +131,7 @@ func TestOnlyIdempotentCallIsResentToNewInstance(t *testing.T) {
 }
 
 // A lateWatcher is a Directory whose Providers never yields.
-type lateWatcher struct{ unicast.Directory }
+type lateWatcher struct{ fakenode.Directory }
 
 func (lateWatcher) Providers(ctx context.Context, _ string) iter.Seq[map[string]codec.Endpoint] {
 	return func(func(map[string]codec.Endpoint) bool) { <-ctx.Done() }
@@ -253,26 +250,26 @@ func TestPossiblyForgottenMessageIsNotHandledAgain(t *testing.T) {
 			return nil, nil
 		}), unicast.Config{})
 		at := w.url("node2", unicast.ServiceRep)
-		ask := func(instance, seq uint64, extras codec.Extras) codec.Status {
-			return rawRequest(t, at, &codec.Envelope{Kind: codec.KindSend, ID: codec.NewID(instance, seq),
+		ask := func(instance, seq uint64, extras wirefmt.Extras) wirefmt.Status {
+			return rawRequest(t, at, &wirefmt.Envelope{Kind: codec.KindSend, ID: wirefmt.NewID(instance, seq),
 				From: "x", To: "node2", Timeout: time.Minute, Extras: extras}).Status
 		}
-		again := codec.Extras{Resent: true, Age: time.Millisecond}
+		again := wirefmt.Extras{Resent: true, Age: time.Millisecond}
 		for i, row := range []struct {
 			seq    uint64
-			extras codec.Extras
-			want   codec.Status
+			extras wirefmt.Extras
+			want   wirefmt.Status
 			calls  int32
 		}{
-			{seq: 10, want: codec.StatusOK, calls: 1},
-			{seq: 10, want: codec.StatusOK, calls: 1},
-			{seq: 10, extras: again, want: codec.StatusOK, calls: 1},
-			{seq: 11, extras: again, want: codec.StatusOK, calls: 2}, // the original never arrived
-			{seq: 12, extras: codec.Extras{Resent: true, Age: time.Hour}, want: codec.StatusForgotten, calls: 2},
-			{seq: 12, want: codec.StatusForgotten, calls: 2},
-			{seq: 10 + 2*window, want: codec.StatusOK, calls: 3},
-			{seq: 10, extras: again, want: codec.StatusForgotten, calls: 3},
-			{seq: 13, want: codec.StatusForgotten, calls: 3}, // this far behind, it may be a duplicate
+			{seq: 10, want: wirefmt.StatusOK, calls: 1},
+			{seq: 10, want: wirefmt.StatusOK, calls: 1},
+			{seq: 10, extras: again, want: wirefmt.StatusOK, calls: 1},
+			{seq: 11, extras: again, want: wirefmt.StatusOK, calls: 2}, // the original never arrived
+			{seq: 12, extras: wirefmt.Extras{Resent: true, Age: time.Hour}, want: wirefmt.StatusForgotten, calls: 2},
+			{seq: 12, want: wirefmt.StatusForgotten, calls: 2},
+			{seq: 10 + 2*window, want: wirefmt.StatusOK, calls: 3},
+			{seq: 10, extras: again, want: wirefmt.StatusForgotten, calls: 3},
+			{seq: 13, want: wirefmt.StatusForgotten, calls: 3}, // this far behind, it may be a duplicate
 		} {
 			if got := ask(7, row.seq, row.extras); got != row.want || calls.Load() != row.calls {
 				t.Errorf("row %d: got %v after %d calls, want %v after %d", i, got, calls.Load(), row.want, row.calls)
@@ -283,14 +280,14 @@ func TestPossiblyForgottenMessageIsNotHandledAgain(t *testing.T) {
 		}
 		// On StatusForgotten, the sender reports an Unknown outcome, or sends the message again if it is idempotent.
 		var p *proxy
-		fake := w.fakeReplier(t, "fake", func(env codec.Envelope) []byte {
+		fake := w.fakeReplier(t, "fake", func(env wirefmt.Envelope) []byte {
 			if env.Extras.Resent {
-				return encoded(&codec.Reply{ID: env.ID, Status: codec.StatusForgotten})
+				return encoded(&wirefmt.Reply{ID: env.ID, Status: wirefmt.StatusForgotten})
 			}
 			if env.Topic == "first" || env.Topic == "twice" && calls.Add(1) == 4 {
 				p.kill()
 			}
-			return encoded(&codec.Reply{ID: env.ID})
+			return encoded(&wirefmt.Reply{ID: env.ID})
 		})
 		defer fake.Close()
 		p = newProxy(t, tcp(fake.URL()))
@@ -307,9 +304,9 @@ func TestPossiblyForgottenMessageIsNotHandledAgain(t *testing.T) {
 func TestUnparsedResendHasUnknownOutcome(t *testing.T) {
 	w := newWorld()
 	var p *proxy
-	replier := w.fakeReplier(t, "node2", func(env codec.Envelope) []byte {
-		if env.Extras != (codec.Extras{}) {
-			return encoded(&codec.Reply{Status: codec.StatusMalformed, Text: "version 2"})
+	replier := w.fakeReplier(t, "node2", func(env wirefmt.Envelope) []byte {
+		if env.Extras != (wirefmt.Extras{}) {
+			return encoded(&wirefmt.Reply{Status: wirefmt.StatusMalformed, Text: "version 2"})
 		}
 		p.kill()
 		return nil
@@ -370,13 +367,13 @@ func TestCancelBeforeTheMessage(t *testing.T) {
 		return nil, nil
 	}), unicast.Config{})
 	at := w.url("node2", unicast.ServiceRep)
-	env := codec.Envelope{Kind: codec.KindSend, ID: codec.NewID(7, 2), From: "x", To: "node2", Topic: "$cancel",
+	env := wirefmt.Envelope{Kind: codec.KindSend, ID: wirefmt.NewID(7, 2), From: "x", To: "node2", Topic: "$cancel",
 		Body: []byte{0, 0, 0, 0, 0, 0, 0, 3, 0xff}}
-	if s := rawRequest(t, at, &env).Status; s != codec.StatusOK {
+	if s := rawRequest(t, at, &env).Status; s != wirefmt.StatusOK {
 		t.Errorf("cancel: got %v, want StatusOK", s)
 	}
-	env = codec.Envelope{Kind: codec.KindSend, ID: codec.NewID(7, 3), From: "x", To: "node2"}
-	if s := rawRequest(t, at, &env).Status; s != codec.StatusForgotten || calls.Load() != 0 {
+	env = wirefmt.Envelope{Kind: codec.KindSend, ID: wirefmt.NewID(7, 3), From: "x", To: "node2"}
+	if s := rawRequest(t, at, &env).Status; s != wirefmt.StatusForgotten || calls.Load() != 0 {
 		t.Errorf("got %v with %d handler calls, want StatusForgotten and 0", s, calls.Load())
 	}
 }
@@ -464,8 +461,8 @@ func TestHandlerIsCancelledWhenSenderDies(t *testing.T) {
 			defer asked.Wait()
 			defer giveUp()
 			asked.Go(func() {
-				_, _ = req.Request(asking, frame(&codec.Envelope{Kind: codec.KindSend,
-					ID: codec.NewID(instance, 1), From: "node1", To: "node2", Timeout: time.Minute}))
+				_, _ = req.Request(asking, frame(&wirefmt.Envelope{Kind: codec.KindSend,
+					ID: wirefmt.NewID(instance, 1), From: "node1", To: "node2", Timeout: time.Minute}))
 			})
 			testwait.Receive(t, "the handler has it", arrived)
 			time.Sleep(50 * time.Millisecond) // the Directory is checked immediately, and then every second
@@ -482,7 +479,7 @@ func TestHandlerIsCancelledWhenSenderDies(t *testing.T) {
 	}
 }
 
-func frame(env *codec.Envelope) []byte {
+func frame(env *wirefmt.Envelope) []byte {
 	b, err := env.Append(nil)
 	if err != nil {
 		panic(err)

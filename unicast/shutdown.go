@@ -366,7 +366,7 @@ func (e *ShutdownError) Unwrap() error { return e.Err }
 // it. Until release is called, Shutdown waits and the Messenger keeps accepting calls. ok is false if the
 // Messenger no longer accepts new work.
 func (a messengerAPI) Hold() (release func(), ok bool) {
-	m := a.m
+	m := a.Messenger
 	if m.calls.IsClosed() && !m.handlerRuns() || !m.holds.Enter() {
 		return nil, false
 	}
@@ -377,8 +377,8 @@ func (a messengerAPI) Hold() (release func(), ok bool) {
 // the registration.
 func (a messengerAPI) Linger(l wiring.Lingerer) {
 	if l == nil {
-		a.m.lingering.lingerer.Store(nil)
+		a.lingering.lingerer.Store(nil)
 	} else {
-		a.m.lingering.lingerer.Store(&l)
+		a.lingering.lingerer.Store(&l)
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"sync"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/test/tools/fakenode"
 )
 
 // A staticCluster is a cluster in which no node moves or fails.
@@ -23,7 +24,7 @@ type staticNode struct {
 	name string
 }
 
-func (s *staticCluster) node(name string) Directory { return staticNode{s, name} }
+func (s *staticCluster) node(name string) fakenode.Directory { return staticNode{s, name} }
 
 func (n staticNode) Name() string     { return n.name }
 func (n staticNode) Instance() uint64 { return uint64(n.name[len(n.name)-1]) }

@@ -12,6 +12,7 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/unicast/internal/flow"
 )
 
@@ -48,7 +49,7 @@ type Stream struct {
 	poll     *pollCarrier // nil on the side that opened the stream
 	peer     *streamPeer  // nil once the stream no longer counts toward the peer's limit; guarded by set.mu
 
-	// predecessor is the instance ID that the opener had before it restarted, while the Directory still lists that ID.
+	// predecessor is the instance ID that the opener had before it restarted, while the member list still lists that ID.
 	// Otherwise, it is 0.
 	predecessor atomic.Uint64
 
@@ -62,10 +63,10 @@ type Stream struct {
 	out      flow.Out
 	in       flow.In
 	windows  streamWindows
-	claim    *await.Claim    // extra memory for the message being received; nil if none is needed
-	progress await.Notifier  // notified when out changes
-	arrived  await.Notifier  // notified when in changes
-	reset    codec.StreamAck // the reset sent by this side; zero if this side has not aborted the stream
+	claim    *await.Claim      // extra memory for the message being received; nil if none is needed
+	progress await.Notifier    // notified when out changes
+	arrived  await.Notifier    // notified when in changes
+	reset    wirefmt.StreamAck // the reset sent by this side; zero if this side has not aborted the stream
 	handling bool
 	holders  int    // goroutines that keep the stream in set; see holdLocked
 	caller   string // for an accepted stream, the sp.Inbound.Peer of the opener's latest connection
@@ -258,7 +259,7 @@ func (s *Stream) Close() error {
 		// Everything that the peer still wants has been sent, so there is no need to abort.
 		s.finishLocked()
 	} else {
-		s.abortLocked(ErrStreamClosed, codec.StreamResetProgram, "closed before the end of the stream")
+		s.abortLocked(ErrStreamClosed, wirefmt.StreamResetProgram, "closed before the end of the stream")
 	}
 	return nil
 }
@@ -268,7 +269,7 @@ func (s *Stream) Close() error {
 func (s *Stream) Reset(reason string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.abortLocked(ErrStreamClosed, codec.StreamResetProgram, reason)
+	s.abortLocked(ErrStreamClosed, wirefmt.StreamResetProgram, reason)
 }
 
 func (s *Stream) finishLocked() {

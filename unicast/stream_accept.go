@@ -7,12 +7,13 @@ import (
 	"fmt"
 	"log/slog"
 	"runtime/debug"
-	"slices"
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/net/fairlimit"
 	"github.com/parley-mesh/parley/internal/protocol"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
+	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/sp"
 )
 
@@ -51,30 +52,34 @@ func findStream(h any, topic string) (StreamHandler, error) {
 	case StreamHandler:
 		return x, nil
 	case wrapper:
-		return findStream(x.Unwrap(), topic)
+		next, err := findStream(x.Unwrap(), topic)
+		if w, ok := x.(wiring.StreamWrapper[StreamHandler]); ok && err == nil {
+			next = w.WrapStream(next)
+		}
+		return next, err
 	}
 	return nil, noListener(topic)
 }
 
 // receive handles a stream frame and returns the reply. in is nil for a frame from this node. Frames are accepted
 // during Shutdown, until the Messenger is closed.
-func (x *streams) receive(env *codec.Envelope, in *sp.Inbound) (status codec.Status, text string, body []byte) {
+func (x *streams) receive(env *wirefmt.Envelope, in *sp.Inbound) (status wirefmt.Status, text string, body []byte) {
 	m := x.m
 	x.framesReceived.Add(1)
-	f, err := codec.ParseStreamFrame(env.Body)
+	f, err := wirefmt.ParseStreamFrame(env.Body)
 	if err == nil && env.Kind != codec.KindRequest {
 		err = fmt.Errorf("a %v is not accepted on %s", env.Kind, protocol.TopicStream)
 	}
 	key := streamKey{env.From, f.ID, !f.Opener}
 	switch {
 	case !m.isReceiver(env):
-		return codec.StatusWrongNode, "it is " + m.name, nil
+		return wirefmt.StatusWrongNode, "it is " + m.name, nil
 	case err != nil:
 		x.count(func(n *StreamStats) { n.FramesRefused++ })
 		m.quiet.Warn("stream frame rejected", slog.String("peer", env.From), slog.Any("err", err))
-		return codec.StatusMalformed, err.Error(), nil
+		return wirefmt.StatusMalformed, err.Error(), nil
 	case m.ctx.Err() != nil:
-		return codec.StatusClosing, "", nil
+		return wirefmt.StatusClosing, "", nil
 	case f.Open && f.ToInstance == m.instance:
 		first, status, err := x.accept(key, &f, env.Headers, in)
 		if err != nil {
@@ -97,7 +102,7 @@ func (x *streams) receive(env *codec.Envelope, in *sp.Inbound) (status codec.Sta
 	case f.ToInstance != m.instance || s == nil && final == nil:
 		// The stream belongs to an earlier instance, was never opened, or ended too long ago.
 		x.count(func(n *StreamStats) { n.FramesUnknown++ })
-		return acknowledge(&codec.StreamAck{State: codec.StreamUnknown})
+		return acknowledge(&wirefmt.StreamAck{State: wirefmt.StreamUnknown})
 	case s == nil:
 		return acknowledge(final)
 	}
@@ -109,14 +114,14 @@ func (x *streams) receive(env *codec.Envelope, in *sp.Inbound) (status codec.Sta
 	return acknowledge(new(s.receive(&f, owned)))
 }
 
-func acknowledge(ack *codec.StreamAck) (codec.Status, string, []byte) {
+func acknowledge(ack *wirefmt.StreamAck) (wirefmt.Status, string, []byte) {
 	body, _ := ack.Append(nil) // cannot fail for locally generated state
-	return codec.StatusOK, "", body
+	return wirefmt.StatusOK, "", body
 }
 
-func (x *streams) noteRejection(node, topic string, status codec.Status) {
+func (x *streams) noteRejection(node, topic string, status wirefmt.Status) {
 	x.count(func(n *StreamStats) { n.Refused++ })
-	if status == codec.StatusForbidden {
+	if status == wirefmt.StatusForbidden {
 		x.m.noteForbidden(node, "stream", topic)
 		x.m.quiet.Warn("stream rejected by the policy", slog.String("peer", node), slog.String("topic", topic))
 	}
@@ -127,20 +132,20 @@ func (x *streams) noteRejection(node, topic string, status codec.Status) {
 //
 // If accept starts the handler, it also returns the first acknowledgment. One that was built later could be
 // StreamUnknown if the handler failed quickly, and the opener would wrongly report that as NotDelivered.
-func (x *streams) accept(key streamKey, f *codec.StreamFrame, headers codec.Headers, in *sp.Inbound) (*codec.StreamAck, codec.Status, error) {
+func (x *streams) accept(key streamKey, f *wirefmt.StreamFrame, headers codec.Headers, in *sp.Inbound) (*wirefmt.StreamAck, wirefmt.Status, error) {
 	h, err := findStream(x.m.handler, f.Text)
 	x.accepting.Lock()
 	defer x.accepting.Unlock()
 	switch s, final := x.find(key); {
 	case s != nil || final != nil:
 		// The opener has retried, and the handler must not start twice.
-		return nil, codec.StatusOK, nil
+		return nil, wirefmt.StatusOK, nil
 	case err != nil || protocol.IsReserved(f.Text):
-		return nil, codec.StatusNoHandler, cmp.Or(err, noListener(f.Text))
+		return nil, wirefmt.StatusNoHandler, cmp.Or(err, noListener(f.Text))
 	case in != nil && !x.m.allows(in.Peer, "stream", f.Text):
-		return nil, codec.StatusForbidden, ErrForbidden
+		return nil, wirefmt.StatusForbidden, ErrForbidden
 	case f.ID.Instance() == 0:
-		return nil, codec.StatusMalformed, errors.New("the stream ID does not identify an instance")
+		return nil, wirefmt.StatusMalformed, errors.New("the stream ID does not identify an instance")
 	}
 	s := &Stream{
 		streamKey: key, instance: f.ID.Instance(), topic: f.Text, headers: headers,
@@ -162,24 +167,24 @@ func (x *streams) accept(key streamKey, f *codec.StreamFrame, headers codec.Head
 	defer s.mu.Unlock()
 	switch err := x.add(s, in == nil); {
 	case err == ErrClosed:
-		return nil, codec.StatusClosing, err
+		return nil, wirefmt.StatusClosing, err
 	case err != nil:
-		return nil, codec.StatusBusy, err
+		return nil, wirefmt.StatusBusy, err
 	}
-	if !s.beginLocked(codec.StreamAck{Credit: f.Credit}) || !s.holdLocked(func() { s.handle(h) }) {
-		return nil, codec.StatusOK, nil // the Stream's final acknowledgment reports the reason
+	if !s.beginLocked(wirefmt.StreamAck{Credit: f.Credit}) || !s.holdLocked(func() { s.handle(h) }) {
+		return nil, wirefmt.StatusOK, nil // the Stream's final acknowledgment reports the reason
 	}
 	x.count(func(n *StreamStats) { n.Accepted++ })
-	return &codec.StreamAck{Credit: s.in.Credit()}, codec.StatusOK, nil
+	return &wirefmt.StreamAck{Credit: s.in.Credit()}, wirefmt.StatusOK, nil
 }
 
 func (s *Stream) handle(h StreamHandler) {
 	s.set.m.noteHandler()
 	s.set.handling.Add(1)
 	defer s.set.handling.Add(-1)
-	reset, text := codec.StreamResetPanic, "" // used if the handler does not return
+	reset, text := wirefmt.StreamResetPanic, "" // used if the handler does not return
 	defer func() {
-		if reset == codec.StreamResetPanic {
+		if reset == wirefmt.StreamResetPanic {
 			text = fmt.Sprint(cmp.Or(recover(), any(goexitText)))
 			s.set.m.quiet.Error("stream handler panicked", slog.String("peer", s.node),
 				slog.String("topic", s.topic), slog.String("err", text), slog.String("stack", string(debug.Stack())))
@@ -187,16 +192,16 @@ func (s *Stream) handle(h StreamHandler) {
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		s.handling = false
-		if reset == codec.StreamResetNone {
+		if reset == wirefmt.StreamResetNone {
 			s.finishLocked()
 		} else {
 			s.abortLocked(ErrStreamClosed, reset, text)
 		}
 	}()
 	if err := h.HandleStream(s.ctx, s); err != nil {
-		reset, text = codec.StreamResetHandler, errorText(err)
+		reset, text = wirefmt.StreamResetHandler, errorText(err)
 	} else {
-		reset = codec.StreamResetNone
+		reset = wirefmt.StreamResetNone
 	}
 }
 
@@ -229,28 +234,11 @@ func (s *Stream) checkPolicy() {
 	caller, group := s.caller, s.group
 	s.mu.Unlock()
 	s.checkCaller(caller)
-	if group != "" && !m.mayEnter(s.node, group) {
+	if group != "" && !m.dir.MayEnter(s.node, group) {
 		if _, err := m.dir.Lookup(s.node, ServiceRep); err == nil { // a node that is not listed cannot be checked
 			s.forbid(withText(ErrForbidden, s.node+" may not enter "+group))
 		}
 	}
-}
-
-// mayEnter reports whether the policy allows node to be a member of group. If the Directory has no MayEnter method, it
-// checks the member list instead. That is slightly stricter, because the list also omits a node that has left the
-// group.
-func (m *Messenger) mayEnter(node, group string) bool {
-	if m.deps.groupPolicy != nil {
-		return m.deps.groupPolicy.MayEnter(node, group)
-	}
-	if m.cfg.identity == nil {
-		return true
-	}
-	if m.groups.dir == nil {
-		return false
-	}
-	members, _ := m.groups.dir.GroupMembers(group) // on error, this still returns the known members
-	return slices.Contains(members, node)
 }
 
 func (s *Stream) noteGroup(group string) {
@@ -262,7 +250,7 @@ func (s *Stream) noteGroup(group string) {
 func (s *Stream) forbid(cause error) {
 	s.mu.Lock()
 	open := s.ctx.Err() == nil
-	s.abortLocked(cause, codec.StreamResetProgram, cause.Error())
+	s.abortLocked(cause, wirefmt.StreamResetProgram, cause.Error())
 	s.mu.Unlock()
 	if open {
 		s.set.m.quiet.Warn("aborted a stream that is no longer allowed", "peer", s.node, "topic", s.topic, "err", cause)

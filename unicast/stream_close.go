@@ -8,8 +8,8 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 )
 
 // endLocked ends the Stream with cause, unless it has already ended. A failure discards all buffered data.
@@ -56,11 +56,11 @@ func (s *Stream) releaseLocked() {
 }
 
 // abortLocked is like endLocked, but also sends a reset to the peer.
-func (s *Stream) abortLocked(cause error, reset codec.StreamReset, text string) {
+func (s *Stream) abortLocked(cause error, reset wirefmt.StreamReset, text string) {
 	if s.ctx.Err() != nil {
 		return
 	}
-	s.reset = codec.StreamAck{State: codec.StreamEnded, Reset: reset, Text: text}
+	s.reset = wirefmt.StreamAck{State: wirefmt.StreamEnded, Reset: reset, Text: text}
 	// The send loop sends the reset, but is not running yet if the stream failed to open. The accepting side sends the
 	// reset in its acknowledgment instead.
 	if s.opener {
@@ -73,7 +73,7 @@ func (s *Stream) abortLocked(cause error, reset codec.StreamReset, text string) 
 // caller holds mu.
 func (s *Stream) damagedLocked(err error) error {
 	err = fmt.Errorf("%w: %w", ErrStreamDamaged, err)
-	s.abortLocked(err, codec.StreamResetProtocol, err.Error())
+	s.abortLocked(err, wirefmt.StreamResetProtocol, err.Error())
 	return err
 }
 
@@ -117,7 +117,7 @@ func (x *streams) drain(ctx context.Context, late bool) (aborted int) {
 		s.mu.Lock()
 		if s.ctx.Err() == nil {
 			aborted++
-			s.abortLocked(ErrClosed, codec.StreamResetClosing, "")
+			s.abortLocked(ErrClosed, wirefmt.StreamResetClosing, "")
 		}
 		s.mu.Unlock()
 	}
@@ -160,7 +160,7 @@ func (s *Stream) endIfIdle() bool {
 		s.advanceLocked()
 		return false
 	}
-	s.abortLocked(ErrClosed, codec.StreamResetClosing, "")
+	s.abortLocked(ErrClosed, wirefmt.StreamResetClosing, "")
 	return true
 }
 
@@ -201,15 +201,15 @@ var errSlowMessage = fmt.Errorf("%w: a message did not arrive in time, and other
 
 var errStreamOver = errors.New("the stream has finished")
 
-func resetError(node, topic string, reset codec.StreamReset, text string) error {
+func resetError(node, topic string, reset wirefmt.StreamReset, text string) error {
 	switch reset {
-	case codec.StreamResetHandler:
+	case wirefmt.StreamResetHandler:
 		return handlerError(node, topic, text)
-	case codec.StreamResetPanic:
+	case wirefmt.StreamResetPanic:
 		return &RemoteError{Node: node, Topic: topic, Text: text, Panic: true}
-	case codec.StreamResetProtocol:
+	case wirefmt.StreamResetProtocol:
 		return withText(ErrStreamDamaged, text)
-	case codec.StreamResetClosing:
+	case wirefmt.StreamResetClosing:
 		return ErrClosing
 	}
 	return withText(ErrStreamReset, text)

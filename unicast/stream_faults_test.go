@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/parleytest"
 	"github.com/parley-mesh/parley/unicast"
@@ -252,7 +252,7 @@ func TestStreamRefusedAfterRestartHasUnknownOutcome(t *testing.T) {
 		w := newWorld()
 		w.listen(t, "node3", echo, unicast.Config{}) // has no stream handler
 		url := w.url("node3", unicast.ServiceRep)
-		w.fakeReplier(t, "node2", func(codec.Envelope) []byte {
+		w.fakeReplier(t, "node2", func(wirefmt.Envelope) []byte {
 			w.node("node2")
 			w.change("node2", func(p *nodeState) { p.services[unicast.ServiceRep] = url })
 			return nil

@@ -11,6 +11,7 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/protocol"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/internal/testutil/fuzzing"
 	"github.com/parley-mesh/parley/sp"
 	"github.com/parley-mesh/parley/unicast/internal/flow"
@@ -21,7 +22,7 @@ func FuzzStream(f *testing.F) {
 	fuzzing.Add(f, []byte{})
 	fuzzing.Add(f, []byte{0, 1, 0, 5, 1, 1, 2, 3, 4, 5})                   // open, data
 	fuzzing.Add(f, []byte{0, 3, 0, 9, 1, 1, 0, 5, 1, 2, 0, 0, 4, 5, 6, 7}) // early, end, reset
-	frame := codec.StreamFrame{ID: codec.NewID(7, 1), Opener: true, Open: true, ToInstance: 42, Text: "take", Credit: codec.StreamCredit{Limit: minStreamWindow}}
+	frame := wirefmt.StreamFrame{ID: wirefmt.NewID(7, 1), Opener: true, Open: true, ToInstance: 42, Text: "take", Credit: wirefmt.StreamCredit{Limit: minStreamWindow}}
 	raw, err := frame.Append([]byte{255})
 	if err != nil {
 		f.Fatal(err)
@@ -45,7 +46,7 @@ func FuzzStream(f *testing.F) {
 		f.Fatal(err)
 	}
 	deliver := func(t *testing.T, m *Messenger, body []byte) {
-		env := codec.Envelope{Kind: codec.KindRequest, ID: codec.NewID(7, 1), From: "x", To: "node1", Topic: protocol.TopicStream, Body: body}
+		env := wirefmt.Envelope{Kind: codec.KindRequest, ID: wirefmt.NewID(7, 1), From: "x", To: "node1", Topic: protocol.TopicStream, Body: body}
 		raw, err := env.Append(nil)
 		if err != nil {
 			t.Fatal(err)
@@ -54,16 +55,16 @@ func FuzzStream(f *testing.F) {
 		fuzzing.Allocs(t, len(raw), func() {
 			answer = m.onRequest(context.Background(), sp.Inbound{Body: raw, Remote: &net.TCPAddr{}})
 		})
-		reply, err := codec.ParseReply(answer, codec.MaxText)
+		reply, err := wirefmt.ParseReply(answer, wirefmt.MaxText)
 		if err != nil {
 			t.Fatalf("the node's own reply does not parse: %v", err)
 		}
-		if f, _ := codec.ParseStreamFrame(body); f.Fetch && !f.Open {
-			if _, err := codec.ParseStreamFrame(reply.Body); err != nil && reply.Body != nil {
+		if f, _ := wirefmt.ParseStreamFrame(body); f.Fetch && !f.Open {
+			if _, err := wirefmt.ParseStreamFrame(reply.Body); err != nil && reply.Body != nil {
 				t.Fatalf("the node's own frame does not parse: %v", err)
 			}
-		} else if reply.Status == codec.StatusOK {
-			if _, err := codec.ParseStreamAck(reply.Body); err != nil {
+		} else if reply.Status == wirefmt.StatusOK {
+			if _, err := wirefmt.ParseStreamAck(reply.Body); err != nil {
 				t.Fatalf("the node's own ack does not parse: %v", err)
 			}
 		}
@@ -72,7 +73,7 @@ func FuzzStream(f *testing.F) {
 		}
 	}
 	f.Fuzz(func(t *testing.T, b []byte) {
-		m, err := Listen(nowhere{}, mux, Config{ // a new Messenger, because the IDs of finished streams are remembered
+		m, err := ListenOn(nowhere{}, mux, Config{ // a new Messenger, because the IDs of finished streams are remembered
 			MaxMessage: 100, StreamWindow: window, MaxStreams: most, StreamTimeout: 20 * time.Millisecond,
 			Logger: slog.New(slog.DiscardHandler),
 		})
@@ -97,7 +98,7 @@ func FuzzStream(f *testing.F) {
 			whole[i] = byte(i % 7)
 		}
 		for i := range uint64(3) {
-			open := codec.StreamFrame{ID: codec.NewID(7, i), Opener: true, Open: true, ToInstance: 42, Text: "take", Credit: codec.StreamCredit{Limit: minStreamWindow}}
+			open := wirefmt.StreamFrame{ID: wirefmt.NewID(7, i), Opener: true, Open: true, ToInstance: 42, Text: "take", Credit: wirefmt.StreamCredit{Limit: minStreamWindow}}
 			if i == 2 {
 				open.Text = "hold"
 			}
@@ -111,7 +112,7 @@ func FuzzStream(f *testing.F) {
 			t.Fatal("no stream was opened, so the frames would test nothing")
 		}
 		for len(b) > 0 {
-			f := codec.StreamFrame{ID: codec.NewID(7, uint64(next()%4)), Opener: true, ToInstance: 42}
+			f := wirefmt.StreamFrame{ID: wirefmt.NewID(7, uint64(next()%4)), Opener: true, ToInstance: 42}
 			kind := next()
 			f.Offset = uint64(next())<<4 | uint64(next())
 			if kind&1 != 0 {
@@ -125,10 +126,10 @@ func FuzzStream(f *testing.F) {
 				f.Sum++
 			}
 			if kind&8 != 0 {
-				f.Credit = codec.StreamCredit{Limit: f.Offset, Consumed: f.Offset, Stopped: kind&16 != 0}
+				f.Credit = wirefmt.StreamCredit{Limit: f.Offset, Consumed: f.Offset, Stopped: kind&16 != 0}
 			}
 			if kind&32 != 0 {
-				f.Reset, f.Fin, f.Data = codec.StreamReset(kind>>6), false, nil
+				f.Reset, f.Fin, f.Data = wirefmt.StreamReset(kind>>6), false, nil
 			}
 			if kind&192 == 128 {
 				f.Opener = false

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/internal/testutil/simnet"
 	"github.com/parley-mesh/parley/unicast/internal/flow"
 )
@@ -43,23 +44,23 @@ func testStalledLargeMessageLosesItsMemory(t *testing.T) {
 		StreamTimeout: 4 * time.Second, Logger: slog.New(slog.DiscardHandler),
 	}
 	cfg.wired().Network = simnet.New(1).Start(netip.MustParseAddr("127.0.0.1"))
-	m, err := Listen(nowhere{}, mux, cfg)
+	m, err := ListenOn(nowhere{}, mux, cfg)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer m.Close()
 	x := &frameInjector{t: t, m: m}
 	whole := append(binary.AppendUvarint(nil, size), make([]byte, size)...)
-	ids := map[string]codec.ID{"slow": codec.NewID(7, 1), "good": codec.NewID(7, 2)}
-	send := func(node string, from, to int) codec.StreamAck {
+	ids := map[string]codec.ID{"slow": wirefmt.NewID(7, 1), "good": wirefmt.NewID(7, 2)}
+	send := func(node string, from, to int) wirefmt.StreamAck {
 		t.Helper()
-		_, ack := x.send(at("192.0.2.1"), node, &codec.StreamFrame{
+		_, ack := x.send(at("192.0.2.1"), node, &wirefmt.StreamFrame{
 			ID: ids[node], Offset: uint64(from), Data: whole[from:to], Sum: crc32.Checksum(whole[:to], flow.Castagnoli),
 		})
 		return ack
 	}
 	for _, node := range []string{"slow", "good"} {
-		x.send(at("192.0.2.1"), node, &codec.StreamFrame{ID: ids[node], Open: true, Text: "take", Credit: codec.StreamCredit{Limit: 1 << 20}})
+		x.send(at("192.0.2.1"), node, &wirefmt.StreamFrame{ID: ids[node], Open: true, Text: "take", Credit: wirefmt.StreamCredit{Limit: 1 << 20}})
 		send(node, 0, 100)
 		for claimed := false; !claimed; time.Sleep(time.Millisecond) {
 			s, _ := m.streams.find(streamKey{node: node, id: ids[node]})
@@ -71,9 +72,9 @@ func testStalledLargeMessageLosesItsMemory(t *testing.T) {
 	for sent := 100; sent < size; {
 		send("slow", 0, 0) // keepalive
 		to := min(sent+minStreamWindow/4, len(whole))
-		if ack := send("good", sent, to); ack.State == codec.StreamTaken {
+		if ack := send("good", sent, to); ack.State == wirefmt.StreamTaken {
 			sent = to
-		} else if ack.State != codec.StreamFull {
+		} else if ack.State != wirefmt.StreamFull {
 			t.Fatalf("after %d bytes: got %+v, want StreamTaken or StreamFull", sent, ack)
 		} else {
 			time.Sleep(50 * time.Millisecond)

@@ -10,6 +10,7 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/protocol"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/sp"
 )
@@ -21,25 +22,25 @@ type frameInjector struct {
 	n uint64 // streams requested so far
 }
 
-func (x *frameInjector) send(from net.Addr, name string, f *codec.StreamFrame) (codec.Status, codec.StreamAck) {
+func (x *frameInjector) send(from net.Addr, name string, f *wirefmt.StreamFrame) (wirefmt.Status, wirefmt.StreamAck) {
 	x.t.Helper()
 	f.Opener, f.ToInstance = true, x.m.instance
 	body, err := f.Append(nil)
 	if err != nil {
 		x.t.Fatal(err)
 	}
-	env := codec.Envelope{Kind: codec.KindRequest, ID: codec.NewID(7, 1), From: name, To: x.m.name, Topic: protocol.TopicStream, Body: body}
+	env := wirefmt.Envelope{Kind: codec.KindRequest, ID: wirefmt.NewID(7, 1), From: name, To: x.m.name, Topic: protocol.TopicStream, Body: body}
 	raw, err := env.Append(nil)
 	if err != nil {
 		x.t.Fatal(err)
 	}
-	reply, err := codec.ParseReply(x.m.onRequest(context.Background(), sp.Inbound{Body: raw, Remote: from}), codec.MaxText)
+	reply, err := wirefmt.ParseReply(x.m.onRequest(context.Background(), sp.Inbound{Body: raw, Remote: from}), wirefmt.MaxText)
 	if err != nil {
 		x.t.Fatal(err)
 	}
-	var ack codec.StreamAck
-	if reply.Status == codec.StatusOK {
-		if ack, err = codec.ParseStreamAck(reply.Body); err != nil {
+	var ack wirefmt.StreamAck
+	if reply.Status == wirefmt.StatusOK {
+		if ack, err = wirefmt.ParseStreamAck(reply.Body); err != nil {
 			x.t.Fatal(err)
 		}
 	}
@@ -50,10 +51,10 @@ func (x *frameInjector) send(from net.Addr, name string, f *codec.StreamFrame) (
 func (x *frameInjector) open(from net.Addr) bool {
 	x.t.Helper()
 	x.n++
-	status, _ := x.send(from, fmt.Sprint("invented", x.n), &codec.StreamFrame{
-		ID: codec.NewID(7, x.n), Open: true, Text: "hold", Credit: codec.StreamCredit{Limit: 1 << 20},
+	status, _ := x.send(from, fmt.Sprint("invented", x.n), &wirefmt.StreamFrame{
+		ID: wirefmt.NewID(7, x.n), Open: true, Text: "hold", Credit: wirefmt.StreamCredit{Limit: 1 << 20},
 	})
-	return status == codec.StatusOK
+	return status == wirefmt.StatusOK
 }
 
 func at(ip string) net.Addr { return &net.TCPAddr{IP: net.ParseIP(ip), Port: 1} }
@@ -68,7 +69,7 @@ func TestStreamsOfInventedNames(t *testing.T) {
 		t.Fatal(err)
 	}
 	const most = 64
-	m, err := Listen(nowhere{}, mux, Config{MaxStreams: most, Logger: slog.New(slog.DiscardHandler)})
+	m, err := ListenOn(nowhere{}, mux, Config{MaxStreams: most, Logger: slog.New(slog.DiscardHandler)})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -103,7 +104,7 @@ func TestStreamsOfInventedNames(t *testing.T) {
 	s.Close()
 	// A finished stream returns its slot to its source address.
 	for i := range x.n {
-		x.send(nil, fmt.Sprint("invented", i+1), &codec.StreamFrame{ID: codec.NewID(7, i+1), Reset: codec.StreamResetProgram})
+		x.send(nil, fmt.Sprint("invented", i+1), &wirefmt.StreamFrame{ID: wirefmt.NewID(7, i+1), Reset: wirefmt.StreamResetProgram})
 	}
 	for end := time.Now().Add(testwait.Limit); ; time.Sleep(time.Millisecond) {
 		m.streams.mu.Lock()
@@ -131,7 +132,7 @@ func TestStreamIDsOfOthers(t *testing.T) {
 	})); err != nil {
 		t.Fatal(err)
 	}
-	m, err := Listen(nowhere{}, mux, Config{Logger: slog.New(slog.DiscardHandler)})
+	m, err := ListenOn(nowhere{}, mux, Config{Logger: slog.New(slog.DiscardHandler)})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -139,18 +140,18 @@ func TestStreamIDsOfOthers(t *testing.T) {
 	x := &frameInjector{t: t, m: m}
 	for i, c := range []struct {
 		window uint64
-		state  codec.StreamState
+		state  wirefmt.StreamState
 	}{
-		{1 << 20, codec.StreamTaken},
-		{1, codec.StreamEnded}, // too small, so the streams fail immediately
+		{1 << 20, wirefmt.StreamTaken},
+		{1, wirefmt.StreamEnded}, // too small, so the streams fail immediately
 	} {
-		id := codec.NewID(7, uint64(i))
-		for _, f := range []codec.StreamFrame{
-			{ID: id, Open: true, Text: "hold", Credit: codec.StreamCredit{Limit: c.window}},
+		id := wirefmt.NewID(7, uint64(i))
+		for _, f := range []wirefmt.StreamFrame{
+			{ID: id, Open: true, Text: "hold", Credit: wirefmt.StreamCredit{Limit: c.window}},
 			{ID: id},
 		} {
 			for _, name := range []string{"node1", "relay"} {
-				if status, ack := x.send(at("192.0.2.1"), name, &f); status != codec.StatusOK || ack.State != c.state {
+				if status, ack := x.send(at("192.0.2.1"), name, &f); status != wirefmt.StatusOK || ack.State != c.state {
 					t.Errorf("%s: got %v, %+v; want state %v", name, status, ack, c.state)
 				}
 			}
@@ -173,15 +174,15 @@ func TestStreamThatFailsImmediatelyCountsAsOpened(t *testing.T) {
 	})); err != nil {
 		t.Fatal(err)
 	}
-	m, err := Listen(nowhere{}, mux, Config{Logger: slog.New(slog.DiscardHandler)})
+	m, err := ListenOn(nowhere{}, mux, Config{Logger: slog.New(slog.DiscardHandler)})
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer m.Close()
 	x := &frameInjector{t: t, m: m}
 	for n := range uint64(20_000) {
-		open := codec.StreamFrame{ID: codec.NewID(7, n), Open: true, Text: "lost", Credit: codec.StreamCredit{Limit: 1 << 20}}
-		if _, ack := x.send(at("127.0.0.1"), "node1", &open); ack.State == codec.StreamUnknown {
+		open := wirefmt.StreamFrame{ID: wirefmt.NewID(7, n), Open: true, Text: "lost", Credit: wirefmt.StreamCredit{Limit: 1 << 20}}
+		if _, ack := x.send(at("127.0.0.1"), "node1", &open); ack.State == wirefmt.StreamUnknown {
 			t.Fatalf("stream %d is unknown, although its handler has run", n)
 		}
 	}

@@ -8,6 +8,7 @@ import (
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/protocol"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/unicast/internal/flow"
 )
@@ -236,7 +237,7 @@ func (c *loopbackCarrier) Close() {}
 
 func (x *streams) receiveLoopback(frame []byte, headers codec.Headers) ([]byte, *Error) {
 	name := x.m.name
-	env := codec.Envelope{Kind: codec.KindRequest, From: name, To: name, Topic: protocol.TopicStream, Body: copied(frame), Headers: headers}
+	env := wirefmt.Envelope{Kind: codec.KindRequest, From: name, To: name, Topic: protocol.TopicStream, Body: copied(frame), Headers: headers}
 	status, text, reply := x.receive(&env, nil)
-	return outcome(&env, &codec.Reply{Status: status, Text: text, Body: reply})
+	return outcome(&env, &wirefmt.Reply{Status: status, Text: text, Body: reply})
 }

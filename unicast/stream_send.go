@@ -7,6 +7,8 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/protocol/scan"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/unicast/internal/flow"
 )
 
@@ -26,7 +28,7 @@ type sendLoop struct {
 
 type sentFrame struct {
 	chunk  *flow.Chunk
-	window uint8 // see codec.StreamFrame
+	window uint8 // see wirefmt.StreamFrame
 	at     time.Time
 }
 
@@ -130,7 +132,7 @@ func (p *sendLoop) next(c carrier) []byte {
 	// Every frame, including a resent one, carries the latest credit for the other direction.
 	chunk := frame.chunk
 	frame.at = time.Now()
-	s.encode(chunk.Buf[:0], codec.StreamFrame{
+	s.encode(chunk.Buf[:0], wirefmt.StreamFrame{
 		Offset: chunk.Offset, Sum: chunk.Sum, Fin: chunk.Fin, Window: frame.window, Credit: s.in.TakeWindowUpdate(),
 	})
 	return chunk.Buf
@@ -167,7 +169,7 @@ func (p *sendLoop) receive(c carrier) error {
 	if err != nil {
 		return err
 	}
-	ack, err := codec.ParseStreamAck(reply)
+	ack, err := wirefmt.ParseStreamAck(reply)
 	if err != nil {
 		return &Error{Outcome: Unknown, Err: err}
 	}
@@ -177,7 +179,7 @@ func (p *sendLoop) receive(c carrier) error {
 	if !s.applyAckLocked(ack) {
 		return nil
 	}
-	if ack.State != codec.StreamTaken {
+	if ack.State != wirefmt.StreamTaken {
 		return errFrameRejected
 	}
 	p.frames[0] = sentFrame{}
@@ -220,11 +222,11 @@ func (p *sendLoop) sendReset() {
 	s.mu.Lock()
 	reset := s.reset
 	s.mu.Unlock()
-	if reset.Reset == codec.StreamResetNone {
+	if reset.Reset == wirefmt.StreamResetNone {
 		// The stream finished normally, was reset by the peer, or lost its peer.
 		return
 	}
-	frame := s.encode(nil, codec.StreamFrame{Reset: reset.Reset, Text: reset.Text})
+	frame := s.encode(nil, wirefmt.StreamFrame{Reset: reset.Reset, Text: reset.Text})
 	ctx, cancel := context.WithTimeout(m.ctx, m.cfg.StreamTimeout)
 	defer cancel()
 	for backoff := streamBackoff; ; {
@@ -241,16 +243,16 @@ func (p *sendLoop) sendReset() {
 }
 
 // encode appends f to dst as a frame of s. It cannot fail, because the topic has been validated.
-func (s *Stream) encode(dst []byte, f codec.StreamFrame) []byte {
+func (s *Stream) encode(dst []byte, f wirefmt.StreamFrame) []byte {
 	f.ID, f.Opener, f.ToInstance = s.id, s.opener, s.instance
 	dst, _ = f.Append(dst)
 	return dst
 }
 
-func (s *Stream) receive(f *codec.StreamFrame, owned bool) codec.StreamAck {
+func (s *Stream) receive(f *wirefmt.StreamFrame, owned bool) wirefmt.StreamAck {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if !s.applyAckLocked(codec.StreamAck{Credit: f.Credit, Reset: f.Reset, Text: f.Text}) {
+	if !s.applyAckLocked(wirefmt.StreamAck{Credit: f.Credit, Reset: f.Reset, Text: f.Text}) {
 		return s.finalAckLocked()
 	}
 	if f.Window != 0 {
@@ -264,24 +266,24 @@ func (s *Stream) receive(f *codec.StreamFrame, owned bool) codec.StreamAck {
 	case s.in.Fresh:
 		s.noteDataLocked(inward)
 		s.arrived.Notify()
-	case state == codec.StreamTaken && f.Data != nil && !s.in.Stopped:
+	case state == wirefmt.StreamTaken && f.Data != nil && !s.in.Stopped:
 		// The peer resent a frame because it did not receive the acknowledgment.
 		s.set.count(func(n *StreamStats) { n.FramesAgain++ })
 	}
-	ack := codec.StreamAck{State: state, Credit: s.in.AckCredit()}
+	ack := wirefmt.StreamAck{State: state, Credit: s.in.AckCredit()}
 	s.advanceLocked() // must follow AckCredit, which may make a window update unnecessary
 	return ack
 }
 
 // applyAckLocked applies the state and credit that the peer reported, and reports whether the Stream is still open.
 // The caller holds mu.
-func (s *Stream) applyAckLocked(ack codec.StreamAck) bool {
+func (s *Stream) applyAckLocked(ack wirefmt.StreamAck) bool {
 	s.lastHeard, s.carrierFailed = time.Now(), false
 	switch {
-	case ack.State == codec.StreamUnknown:
+	case ack.State == wirefmt.StreamUnknown:
 		// The peer has restarted, or has abandoned the stream.
 		s.endLocked(ErrStreamLost)
-	case ack.Reset != codec.StreamResetNone:
+	case ack.Reset != wirefmt.StreamResetNone:
 		s.endLocked(resetError(s.node, s.topic, ack.Reset, ack.Text))
 	default:
 		if err := s.out.ApplyCredit(ack.Credit); err != nil {
@@ -293,16 +295,16 @@ func (s *Stream) applyAckLocked(ack codec.StreamAck) bool {
 }
 
 // finalAckLocked returns the acknowledgment for frames that arrive after the Stream has ended. The caller holds mu.
-func (s *Stream) finalAckLocked() codec.StreamAck {
+func (s *Stream) finalAckLocked() wirefmt.StreamAck {
 	switch {
 	case s.failure() == nil:
 		// The stream finished normally, and the peer may still need the final credit.
-		return codec.StreamAck{Credit: s.in.Credit()}
-	case s.reset.Reset != codec.StreamResetNone:
+		return wirefmt.StreamAck{Credit: s.in.Credit()}
+	case s.reset.Reset != wirefmt.StreamResetNone:
 		// This side aborted the stream, and the reset may not have arrived.
 		return s.reset
 	}
-	return codec.StreamAck{State: codec.StreamUnknown}
+	return wirefmt.StreamAck{State: wirefmt.StreamUnknown}
 }
 
 // fatalError returns the error with which the Stream must end after a frame failed with err, or nil if a retry may
@@ -325,9 +327,9 @@ func (s *Stream) fatalError(err error) error {
 }
 
 func rejectsFrames(failure *Error, node string) bool {
-	return failure.Outcome == Handled || isAuthFailure(failure, node) ||
+	return failure.Outcome == HandlerFailed || isAuthFailure(failure, node) ||
 		errors.Is(failure, ErrNoListener) || errors.Is(failure, ErrNotUnderstood) ||
 		errors.As(failure, new(*codec.LimitError)) ||
-		errors.As(failure, new(*codec.FormatError)) ||
-		errors.As(failure, new(*codec.VersionError))
+		errors.As(failure, new(*scan.FormatError)) ||
+		errors.As(failure, new(*wirefmt.VersionError))
 }

@@ -16,6 +16,7 @@ import (
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/limit/lru"
 	"github.com/parley-mesh/parley/internal/net/fairlimit"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 )
 
 const (
@@ -54,7 +55,7 @@ type streams struct {
 	granted  int               // total size of all windows, in bytes
 	grown    int               // the part of granted that exceeds the initial windows
 	watching bool
-	ended    lru.Map[streamKey, *codec.StreamAck]
+	ended    lru.Map[streamKey, *wirefmt.StreamAck]
 }
 
 // trusted is the placeholder Stream.owner for streams that this node or an authenticated peer has opened.
@@ -154,7 +155,7 @@ func (x *streams) leavePeer(s *Stream) {
 }
 
 // find returns the live Stream for key or, if it has ended, its final acknowledgment. Both are nil if key is unknown.
-func (x *streams) find(key streamKey) (*Stream, *codec.StreamAck) {
+func (x *streams) find(key streamKey) (*Stream, *wirefmt.StreamAck) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	last, _ := x.ended.Get(key, maxEnded)

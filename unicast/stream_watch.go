@@ -6,10 +6,11 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/net/sockerr"
 	"github.com/parley-mesh/parley/internal/protocol"
-	"github.com/parley-mesh/parley/internal/wiring"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/unicast/internal/flow"
 	"github.com/parley-mesh/parley/unicast/internal/peer"
 )
@@ -64,7 +65,7 @@ func (s *Stream) check() {
 	case quiet > timeout && !s.isTransferringLocked(timeout):
 		s.endLocked(fmt.Errorf("%w for %v", ErrStreamTimeout, timeout))
 	case s.isClaimOverdueLocked(timeout):
-		s.abortLocked(errSlowMessage, codec.StreamResetProgram, errSlowMessage.Error())
+		s.abortLocked(errSlowMessage, wirefmt.StreamResetProgram, errSlowMessage.Error())
 	case quiet > timeout/3 && !s.awaitsAck, s.shouldShrinkLocked():
 		// Send a frame without data, either as a liveness check or to return unused credit after the flow has slowed.
 		s.checkDue = true
@@ -122,7 +123,7 @@ func (x *streams) loseAll(node string, match func(*Stream) bool) {
 }
 
 // evictStaleStreams makes space for a restarted node to open streams. If the node is at its limit, it ends the streams
-// with the node's other instances. The given instance must be listed in the Directory or authenticated, or else anyone
+// with the node's other instances. The given instance must be listed in the member list or authenticated, or else anyone
 // could end another node's streams.
 func (x *streams) evictStaleStreams(node string, instance uint64, authenticated bool) {
 	x.mu.Lock()
@@ -157,13 +158,8 @@ func (x *streams) followPeers() {
 }
 
 func isGone(err error) bool {
-	var gone wiring.DepartedNode
-	if errors.As(err, &gone) {
-		if _, ok := gone.GoneSince(); ok {
-			return true
-		}
-	}
-	return peer.NodeFailed(err)
+	lookup, ok := errors.AsType[*cluster.LookupError](err)
+	return ok && !lookup.Since.IsZero() || peer.NodeFailed(err)
 }
 
 func (x *streams) probe(node string, p *streamPeer, ep codec.Endpoint) {

@@ -4,8 +4,8 @@ import (
 	"math/bits"
 	"time"
 
-	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/limit/budget"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/unicast/internal/flow"
 )
 
@@ -126,7 +126,7 @@ func (s *Stream) releaseWindowsLocked() (window uint8, offset uint64) {
 }
 
 // The caller holds mu.
-func (s *Stream) resizeReceiveWindowLocked(f *codec.StreamFrame) {
+func (s *Stream) resizeReceiveWindowLocked(f *wirefmt.StreamFrame) {
 	switch {
 	case len(f.Data) == 0:
 		// The flow has slowed, and the sender gives up its credit beyond Offset.

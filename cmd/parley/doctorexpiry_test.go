@@ -9,14 +9,13 @@ import (
 	"testing"
 	"time"
 
-	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/auth/charter"
-	"github.com/parley-mesh/parley/internal/friend"
+	"github.com/parley-mesh/parley/internal/auth/pki"
 )
 
-func (h *host) authority(dir string) *identity.Authority {
+func (h *host) authority(dir string) *pki.Authority {
 	h.t.Helper()
-	authority, err := identity.OpenAuthority(filepath.Join(h.dir, dir), "")
+	authority, err := pki.OpenAuthority(filepath.Join(h.dir, dir), "")
 	if err != nil {
 		h.t.Fatal(err)
 	}
@@ -26,7 +25,7 @@ func (h *host) authority(dir string) *identity.Authority {
 // editor returns an editor for the charter of the default CA. Nothing that it signs is stored.
 func (h *host) editor() *charter.Editor {
 	h.t.Helper()
-	editor := charter.NewEditor(friend.Of(h.authority(defaultCADir)).Signer())
+	editor := charter.NewEditor(h.authority(defaultCADir).Signer())
 	stored, err := os.ReadFile(filepath.Join(h.dir, defaultCADir, charter.FileSigned))
 	if err := errors.Join(err, editor.Merge(stored)); err != nil {
 		h.t.Fatal(err)
@@ -37,7 +36,7 @@ func (h *host) editor() *charter.Editor {
 // shortenCertificate replaces the certificate of an identity by one that is in the last third of its lifetime.
 func (h *host) shortenCertificate(ca, name string) {
 	h.t.Helper()
-	leaf := identity.Leaf{Lifetime: 25 * time.Minute} // its validity starts an hour ago
+	leaf := pki.Leaf{Lifetime: 25 * time.Minute} // its validity starts an hour ago
 	if _, err := h.authority(ca).Issue(filepath.Join(h.dir, name), name, leaf); err != nil {
 		h.t.Fatal(err)
 	}

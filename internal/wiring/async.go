@@ -30,11 +30,6 @@ type Completion interface {
 	Complete(reply []byte, member string, err error, b *flush.Batch)
 }
 
-// ReservedStarter is the asynchronous form of SendReserved. *unicast.Messenger implements it as an internal API.
-type ReservedStarter interface {
-	StartReserved(ctx context.Context, call *Call, node, topic string, body []byte, then Completion, b *flush.Batch) bool
-}
-
 // Starter is a unicast.Handler that can answer messages asynchronously, without a blocked goroutine for each one.
 // M is unicast.Message.
 //

@@ -1,9 +1,8 @@
 // Package wiring declares what the components of a node (cluster, unicast, broadcast, pubsub, outbox and netconn) and
-// the agent share beyond their public APIs. All of them import it, so they can cooperate without importing each
-// other. A component exposes its implementation through package friend.
+// the agent share beyond their public APIs.
+// A component exposes its implementation through package friend.
 //
-//   - capabilities.go: the optional interfaces of directories, senders and handlers
-//   - deps.go: their fallbacks for a user's own implementation
+//   - handlers.go: the optional methods of the agent's handler
 //   - errors.go, socketerror.go: the errors that one component recognizes in another
 //   - options.go: settings and call options that only Parley itself may set
 //   - intercept.go: the implementation of parley.Config.Intercept

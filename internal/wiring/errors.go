@@ -70,3 +70,10 @@ type ExitError struct {
 }
 
 func (e *ExitError) Error() string { return e.Text }
+
+// FailedNode is an error that reports whether its node is considered dead.
+type FailedNode interface{ NodeFailed() bool }
+
+// Reasoner is an error that also has a short text without the operation and the node, for use in an outer error that
+// already names them.
+type Reasoner interface{ Reason() string }

@@ -30,7 +30,7 @@ type FeedConfig struct {
 	Topic    string // the application's topic, which determines the slots that a job uses on the member
 	Reserved string // the reserved topic, whose function occupies a slot while it runs
 
-	// Members, if not empty, lists the nodes to use instead of the group's members in the Directory. The nodes
+	// Members, if not empty, lists the nodes to use instead of the group's members. The nodes
 	// do not need to have entered Group.
 	Members []string
 

@@ -120,7 +120,7 @@ type GossipCallError struct {
 	Outcome string
 	Err     error
 
-	// Status and Text are the node's answer. Status is a codec.Status, or 0 if the node has not answered.
+	// Status and Text are the node's answer. Status is a wirefmt.Status, or 0 if the node has not answered.
 	Status uint8
 	Text   string
 }
@@ -130,13 +130,3 @@ func (e *GossipCallError) Error() string {
 }
 
 func (e *GossipCallError) Unwrap() error { return e.Err }
-
-// CallTranslator is the internal API with which a *unicast.Messenger gives a reliable broadcast through the gossip port
-// the same errors as one of its own calls.
-type CallTranslator interface {
-	// ReplyFor returns the codec.Status and the text with which to report a handler's error.
-	ReplyFor(ctx context.Context, err error) (status uint8, text string)
-
-	// ErrorFor returns the equivalent *unicast.Error.
-	ErrorFor(call *GossipCallError) error
-}

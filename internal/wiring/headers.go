@@ -2,13 +2,15 @@ package wiring
 
 import (
 	"fmt"
-	"iter"
+
+	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 )
 
 // oldHeaderBytes is the value of codec.MaxHeaderBytes at commit 7218594.
 const oldHeaderBytes = 1 << 10
 
-// LargeHeaderSpace is how much codec.MaxHeaderBytes, and thus SizeLimited.MaxReserved, exceeds its value at commit
+// LargeHeaderSpace is how much codec.MaxHeaderBytes, and thus the largest body on a reserved topic, exceeds its value at commit
 // 7218594. Batches and replies must leave that space empty, so that they fit such a node with the same settings.
 const LargeHeaderSpace = 7 << 10
 
@@ -18,15 +20,9 @@ type VersionChecker interface {
 	IsOutdated(node string) bool
 }
 
-// headers is codec.Headers.
-type headers interface {
-	Size() int
-	All() iter.Seq2[string, string]
-}
-
 // CheckHeadersFor returns an error if node is too old to accept h.
-func CheckHeadersFor[H headers](versions VersionChecker, node string, h H) error {
-	if h.Size() <= oldHeaderBytes {
+func CheckHeadersFor(versions VersionChecker, node string, h codec.Headers) error {
+	if wirefmt.HeadersSize(h) <= oldHeaderBytes {
 		return nil
 	}
 	size := 0

@@ -3,6 +3,7 @@ package wiring
 import (
 	"time"
 
+	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/net/underlay"
 )
 
@@ -46,6 +47,7 @@ type Options struct {
 	Network     underlay.Network // nil means the system's network
 	Binding     underlay.Binding // of the node that the component runs on
 	Interceptor *Interceptor     // nil unless parley.Config.Intercept is set
+	Codec       codec.Codec      // see parley.Config.Codec; nil means JSON
 	ByTopic     bool             // see parley.Config.OrderByTopic
 
 	// NoPrefetch stops a node from fetching, in the background, the services that do not fit in its peers' metadata.
@@ -59,6 +61,9 @@ type Options struct {
 
 	// SharedOutbox opens an outbox for the group jobs of many nodes. Each Put then needs PutOptions.Origin.
 	SharedOutbox bool
+
+	// NoDelivery opens an outbox as if StopDelivery had been called.
+	NoDelivery bool
 
 	// Journal, if not nil, replaces the file of a shared outbox. The Outbox then ignores its directory.
 	Journal Journal

@@ -4,13 +4,6 @@ import (
 	"fmt"
 )
 
-// ExposedPort mirrors status.Exposed.
-type ExposedPort struct {
-	Name        string
-	Connections int
-	Down        string
-}
-
 // PortDownError means that a node offers a port, but cannot reach the program behind it.
 type PortDownError struct {
 	Reason string // omits the program's address, which callers must not learn

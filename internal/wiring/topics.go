@@ -3,20 +3,12 @@ package wiring
 import (
 	"context"
 	"time"
+
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 )
 
 // TopicsService is pubsub.Service.
 const TopicsService = "parley-topics"
-
-// TopicSource is the internal API that a *cluster.Node offers to package pubsub. M is cluster.Member.
-type TopicSource[M any] interface {
-	// TopicDirectory returns the node's directory, which works only if the node has an identity.
-	TopicDirectory() TopicDirectory
-
-	// Gossipers is like Node.Members, but omits leaves and is unordered. Its cost does not depend on the number of
-	// leaves.
-	Gossipers() []M
-}
 
 // Limits on what one node declares to a TopicDirectory. pattern.Summarize shrinks a larger set to fit.
 const (
@@ -58,11 +50,7 @@ type TopicDirectory interface {
 	Covers(TopicInstance) bool
 }
 
-// TopicInstance identifies one run of a node. It can be converted to the type of that name in package codec.
-type TopicInstance struct {
-	Name string
-	ID   uint64
-}
+type TopicInstance = wirefmt.TopicInstance
 
 // TopicQuery selects publishers. The zero value selects none.
 type TopicQuery struct {
@@ -104,10 +92,10 @@ type TopicView struct {
 	IsCutOff bool // this leaf currently has no home, so it does not learn of new subscribers
 	IsFlat   bool // no directory is available, so use the member list
 
-	HasOpaqueMembers bool // a live member cannot use the directory
+	HasOpaqueMembers bool // a live member is too slow for the directory, or cannot use it
 	HasOpaqueNodes   bool // a live member, leaf or observer cannot use the directory; a leaf learns this with each Find
 
 	// Changes to these fields are not announced.
 	RoundTrip    time.Duration // round-trip time to the farthest home
-	IsLargeFleet bool          // some home has enough leaves to announce a redial window; see FleetSizer
+	IsLargeFleet bool          // some home has enough leaves to announce a redial window
 }

@@ -1,57 +1,11 @@
 package wiring
 
 import (
-	"context"
 	"errors"
-	"time"
 
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/text/display"
 )
-
-// LeafTracker is the internal API of a *cluster.Node for Config.LeavesOnDemand. A target is the name of a node, a
-// group, or empty for all nodes.
-type LeafTracker interface {
-	// Track keeps the leaves of target in the member list until release is called. It does not wait for them to appear.
-	Track(target string) (release func())
-
-	// AwaitTracked waits until the leaves of target are in the member list. If the wait is interrupted, the error is a
-	// HomeLookup. A leaf without a home does not wait, and its error matches ErrPartialView.
-	//
-	// In a cluster without homes, an observer does not know the members that were down before it joined. On such an
-	// observer, AwaitTracked fetches them if target is "*" or an unlisted name, and returns ErrPartialView if no member
-	// answers.
-	AwaitTracked(ctx context.Context, target string) error
-
-	// IsCutOff reports whether the node is a leaf without a home, whose lookups return ErrPartialView.
-	IsCutOff() bool
-
-	// CheckJoined returns a *NotJoinedError if the node has seeds or remembers members, and has reached no other node
-	// since it started.
-	CheckJoined() error
-
-	// IsSelective reports whether the node currently omits leaves from its member list.
-	IsSelective() bool
-
-	// CountAtHome asks a home for the size of the whole cluster. It reports false if the node's own list is complete,
-	// or if it has no home to ask.
-	CountAtHome(ctx context.Context) (_ NodeCounts, ok bool)
-}
-
-// FleetSizer is the internal API of a *cluster.Node that lets a leaf pace its retries according to the size of its
-// fleet.
-type FleetSizer interface {
-	// RedialWindow returns the period over which leaves should spread their dials when all of them need to connect. It
-	// is zero on a member, in a small fleet, and without a home.
-	RedialWindow() time.Duration
-
-	// CheckUplink reports whether this node is a leaf with a home that answers its heartbeats in time. On a
-	// power-saving leaf, it also triggers a heartbeat, so that the next result is up to date.
-	CheckUplink() bool
-}
-
-// IsLeafOfLargeFleet reports whether a node shares its homes with so many leaves that they must spread their connections.
-func IsLeafOfLargeFleet(node FleetSizer) bool { return node.RedialWindow() > 0 }
 
 // ErrPartialView is wrapped in the error of a lookup that could not ask the cluster. The nodes that were found are
 // valid, but others may exist. Such an error never matches the errors for an unknown node or an empty group.
@@ -137,12 +91,3 @@ type HomeLookup interface {
 	error
 	AwaitsHome()
 }
-
-func (standalone) Track(string) func()                            { return func() {} }
-func (standalone) AwaitTracked(context.Context, string) error     { return nil }
-func (standalone) IsCutOff() bool                                 { return false }
-func (standalone) CheckJoined() error                             { return nil }
-func (standalone) IsSelective() bool                              { return false }
-func (standalone) CountAtHome(context.Context) (NodeCounts, bool) { return NodeCounts{}, false }
-func (standalone) RedialWindow() time.Duration                    { return 0 }
-func (standalone) CheckUplink() bool                              { return false }

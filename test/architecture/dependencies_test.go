@@ -3,9 +3,6 @@ package architecture
 import (
 	"go/ast"
 	"go/types"
-	"os"
-	"path"
-	"path/filepath"
 	"strings"
 	"testing"
 )
@@ -65,13 +62,12 @@ func TestNoParameterTravelsInAContext(t *testing.T) {
 			"codec.headersKey":        "public API: headers follow a request through the user's code",
 			"parley.storedKey":        "public API: a handler reads its transaction and attempt from its context",
 			"unicast.jobKey":          "passes through the user's middleware to Slots.Acquire",
-			"wiring.SentKey":          "passes through outbox.Mailbox, whose signatures are released",
-			"wiring.JobOriginKey":     "passes through outbox.Mailbox, whose signatures are released",
+			"wiring.SentKey":          "passes through the function of a reserved topic",
+			"wiring.JobOriginKey":     "passes through the function of a reserved topic",
 			"overload.ContextKey":     "passes through the user's middleware to Slots.Acquire",
 			"pubsub.deliveryKey":      "passes through the user's middleware",
-			"access.callerKey":        "passes through the user's decorators, which must not disable the policy",
-			"access.probeKey":         "passes through the user's decorators, which must not hide the identity",
-			"wiring.jobSlotKey":       "passes through outbox.Mailbox, whose signatures are released",
+			"access.callerKey":        "passes through the function of a reserved topic",
+			"wiring.jobSlotKey":       "passes through the function of a reserved topic",
 			"wiring.queryKey":         "passes through unicast.Handler, whose signature is released",
 			"netconn.routeKey":        "net/http passes only the context to a dial function",
 			"server.callerKey":        "net/http passes only the context from a connection to its requests",
@@ -109,22 +105,16 @@ func findContextValues(sources []source) (found []finding) {
 	return found
 }
 
-func TestOptionalInterfacesAreResolvedInDeps(t *testing.T) {
+func TestDependenciesAreNotOptional(t *testing.T) {
 	const (
 		perHandler    = "a Mux selects the handler for each message"
 		perConnection = "differs from one connection to the next"
+		simulated     = "differs between the real and the simulated network"
 		stored        = "only recovers the type of a stored value"
 	)
 	rule{
-		find: func(sources []source) (found []finding) {
-			for _, f := range findInterfaceAssertions(sources) {
-				if path.Base(f.path) != "deps.go" {
-					found = append(found, f)
-				}
-			}
-			return found
-		},
-		advice: "make the interface a declared dependency, or resolve it once in deps.go",
+		find:   findInterfaceAssertions,
+		advice: "make the interface a declared dependency",
 		exceptions: map[string]string{
 			"unicast.Limiter":             perHandler,
 			"wiring.Starter":              perHandler,
@@ -133,6 +123,10 @@ func TestOptionalInterfacesAreResolvedInDeps(t *testing.T) {
 			"unicast.wrapper":             perHandler,
 			"wiring.GroupTopicChecker":    perHandler,
 			"wiring.GroupLoader":          perHandler,
+			"wiring.StreamWrapper":        perHandler,
+			"wiring.BroadcastTaker":       "resolved once, for the handler of a Broadcaster",
+			"underlay.Machine":            simulated,
+			"underlay.Host":               simulated,
 			"wiring.Taker":                perHandler,
 			"tcp.Lingerer":                perConnection,
 			"underlay.ClosedConn":         perConnection,
@@ -144,13 +138,11 @@ func TestOptionalInterfacesAreResolvedInDeps(t *testing.T) {
 			"wiring.Reasoner":             "differs from one error to the next",
 			"agent.joinedError":           "differs from one error to the next",
 			"share.Differ":                "resolved once, by the constructor of a shared state",
-			"identity.publicKey":          "package crypto declares public keys as any",
-			"friend.anyField":             "implements friend.As",
+			"pki.publicKey":               "package crypto declares public keys as any",
 		},
 		examples: []string{
 			`func f() { _, _ = dir.(interface{ IsLeaf() bool }) }`,
 			`type leafy interface{ IsLeaf() bool }; func f() { switch dir.(type) { case leafy: } }`,
-			`type leafy interface{ IsLeaf() bool }; func f() { friend.As[leafy](dir) }`,
 		},
 	}.enforce(t)
 }
@@ -176,9 +168,10 @@ func TestOptionalInterfacesHaveCompileTimeAssertions(t *testing.T) {
 		},
 		advice: "name the interface, and add var _ INTERFACE = ... to each implementation",
 		exceptions: map[string]string{
-			"agent.joinedError": "package errors implements it",
-			"cluster.closer":    "the function that stores the value takes this type",
-			"wiring.JobSlot":    "the function that stores the value takes this type",
+			"agent.joinedError":    "package errors implements it",
+			"cluster.closer":       "the function that stores the value takes this type",
+			"wiring.JobSlot":       "the function that stores the value takes this type",
+			"wiring.StreamWrapper": "module otelparley implements it, and has the assertion",
 		},
 		examples: []string{`type leafy interface{ IsLeaf() bool }; func f() { _ = dir.(leafy) }`},
 	}.enforce(t)
@@ -206,7 +199,7 @@ func findInterfaceAssertions(sources []source) (found []finding) {
 	return found
 }
 
-// assertedTypes returns the types named in a type assertion, type switch, friend.As or wiring.Extension call.
+// assertedTypes returns the types named in a type assertion or type switch.
 func assertedTypes(node ast.Node) (asserted []ast.Expr) {
 	switch n := node.(type) {
 	case *ast.TypeAssertExpr:
@@ -217,26 +210,6 @@ func assertedTypes(node ast.Node) (asserted []ast.Expr) {
 		for _, clause := range n.Body.List {
 			asserted = append(asserted, clause.(*ast.CaseClause).List...)
 		}
-	case *ast.IndexExpr:
-		if name := types.ExprString(n.X); strings.HasPrefix(name, "friend.As") || name == "resolve" || strings.HasSuffix(name, "Extension") {
-			asserted = append(asserted, n.Index)
-		}
 	}
 	return asserted
-}
-
-// The interfaces of the public packages require a few names that users should not call. No more may be added.
-func TestNoNewNameIsExportedForSiblings(t *testing.T) {
-	const required = 12
-	count := 0
-	for _, s := range product(t) {
-		text, err := os.ReadFile(filepath.Join("../..", s.path))
-		if err != nil {
-			t.Fatal(err)
-		}
-		count += strings.Count(string(text), "// Internal to Parley.")
-	}
-	if count != required {
-		t.Errorf("%d names are marked as internal to Parley, want %d; declare a new one in friend.go instead", count, required)
-	}
 }

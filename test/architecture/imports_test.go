@@ -33,7 +33,7 @@ var importers = map[string][]string{
 	"github.com/prometheus/client_golang":   {"metrics", "internal", "cmd"},
 	"github.com/miekg/dns":                  {"internal"},
 	"golang.org/x/net/ipv4":                 {"internal"},
-	"go.opentelemetry.io/otel":              {"examples/embed"},
+	"google.golang.org/protobuf":            {"codec/protobuf"},
 	"golang.org/x/text/unicode/rangetable":  {"internal/text/unicode15"},
 	"golang.org/x/term":                     {"cmd"},
 	"golang.org/x/sys/windows":              {"cmd"},
@@ -50,21 +50,24 @@ var flagUsers = []string{"cmd/internal/cli", "cmd/internal/cli/command", "cmd/in
 var layers = map[string][]string{
 	"internal":  {},
 	"codec":     {"internal"},
-	"queries":   {"codec", "internal"},
-	"control":   {"queries", "codec", "internal"},
-	"client":    {"control", "queries", "codec", "internal"},
-	"trust":     {"identity", "codec", "internal"},
-	"identity":  {"codec", "internal"},
-	"sp":        {"identity", "codec", "internal"},
-	"cluster":   {"identity", "codec", "internal"},
-	"unicast":   {"identity", "sp", "codec", "internal"},
-	"broadcast": {"identity", "codec", "internal"},
-	"outbox":    {"unicast", "codec", "internal"},
-	"status":    {"cluster", "unicast", "broadcast", "outbox", "internal"},
-	"pubsub":    {"cluster", "unicast", "identity", "codec", "internal"},
-	"netconn":   {"cluster", "unicast", "sp", "identity", "codec", "internal"},
-	"rekey":     {"identity", "codec", "internal"},
+	"wiring":    {"codec", "internal"},
+	"control":   {"wiring", "codec", "internal"},
+	"client":    {"control", "wiring", "codec", "internal"},
+	"trust":     {"identity", "wiring", "codec", "internal"},
+	"identity":  {"trust", "wiring", "codec", "internal"},
+	"sp":        node,
+	"cluster":   node,
+	"unicast":   append([]string{"cluster", "sp"}, node...),
+	"broadcast": append([]string{"cluster", "unicast"}, node...),
+	"outbox":    append([]string{"cluster", "unicast"}, node...),
+	"pubsub":    append([]string{"cluster", "unicast"}, node...),
+	"netconn":   append([]string{"cluster", "unicast", "sp"}, node...),
+	"rekey":     append([]string{"cluster"}, node...),
+	"status":    append([]string{"cluster", "unicast", "broadcast", "outbox"}, node...),
 }
+
+// node lists the layers that every component of a node may import.
+var node = []string{"identity", "trust", "wiring", "codec", "internal"}
 
 // Test files have three exceptions:
 //   - all may import the packages of testOnly;
@@ -72,7 +75,8 @@ var layers = map[string][]string{
 //   - test/ may import the dependencies of testImporters, to test interoperability and to measure them.
 var (
 	testOnly = []string{
-		"pgregory.net/rapid", "golang.org/x/net/nettest",
+		"pgregory.net/rapid", "golang.org/x/net/nettest", "google.golang.org/protobuf/types/known/wrapperspb",
+		module + "/test/tools/fakenode",
 		module + "/internal/testutil/powerloss",
 		module + "/internal/testutil/fuzzing", module + "/internal/testutil/property", module + "/internal/testutil/testwait",
 	}
@@ -85,7 +89,7 @@ var (
 )
 
 // otherModules lists the nested modules, which may have additional dependencies.
-var otherModules = []string{"bench", "examples/grpc", "examples/raft"}
+var otherModules = []string{"bench", "otelparley", "examples/grpc", "examples/raft"}
 
 // goFile holds the imports of one file.
 type goFile struct {
@@ -102,21 +106,27 @@ func (f goFile) within(dirs []string) bool {
 	return slices.ContainsFunc(dirs, func(dir string) bool { return strings.HasPrefix(f.path, dir+"/") })
 }
 
-// layerOf returns the layer of a path, which is normally its first element. internal/preset configures a whole node,
-// so it belongs to the program. internal/auth, internal/control and internal/messaging/queries import low public
-// layers such as codec, so each is a separate layer.
+// internalLayers lists the internal packages that import a public one, with their layers. The first match applies.
+var internalLayers = [][2]string{
+	{"internal/preset/", "cmd"}, // it configures a whole node
+	{"internal/monitor/status/", "status"},
+	{"internal/auth/rekey/", "rekey"},
+	{"internal/auth/redact/", "internal"},
+	{"internal/auth/", "trust"},
+	{"internal/control/", "control"},
+	{"internal/wiring/", "wiring"},
+	{"internal/protocol/wirefmt/", "wiring"},
+	{"internal/messaging/queries/", "wiring"},
+	{"internal/messaging/fanout/", "wiring"},
+	{"internal/testutil/feedtest/", "wiring"},
+}
+
+// layerOf returns the layer of a path, which is normally its first element.
 func layerOf(path string) string {
-	if strings.HasPrefix(path, "internal/preset/") {
-		return "cmd"
-	}
-	if path == "internal/messaging/queries" || strings.HasPrefix(path, "internal/messaging/queries/") {
-		return "queries"
-	}
-	if strings.HasPrefix(path, "internal/control/") {
-		return "control"
-	}
-	if strings.HasPrefix(path, "internal/auth/") && !strings.HasPrefix(path, "internal/auth/redact/") {
-		return "trust"
+	for _, internal := range internalLayers {
+		if strings.HasPrefix(path, internal[0]) {
+			return internal[1]
+		}
 	}
 	return strings.Split(path, "/")[0]
 }
@@ -135,9 +145,6 @@ func violations(f goFile) (bad []string) {
 		if own, ok := strings.CutPrefix(imp+"/", module+"/"); ok {
 			allowed, layered := layers[f.layer()]
 			target := layerOf(own)
-			if target == "trust" && f.layer() != "internal" {
-				target = "internal"
-			}
 			if layered && !external && target != f.layer() && !slices.Contains(allowed, target) {
 				bad = append(bad, f.path+" imports "+imp+"; "+f.layer()+" may import only "+strings.Join(allowed, ", "))
 			}
@@ -282,11 +289,11 @@ func TestImportRules(t *testing.T) {
 		{"sp/x.go", "sp", module + "/cluster", false},
 		{"cluster/x.go", "cluster", module + "/codec", true},
 		{"cluster/x.go", "cluster", module + "/unicast", false},
-		{"unicast/x.go", "unicast", module + "/cluster", false},
-		{"unicast/x_test.go", "unicast", module + "/cluster", false},
+		{"unicast/x.go", "unicast", module + "/broadcast", false},
+		{"unicast/x_test.go", "unicast", module + "/broadcast", false},
 		{"unicast/x.go", "unicast", module + "/sp", true},
 		{"unicast/example_test.go", "unicast_test", module + "/cluster", true},
-		{"broadcast/x.go", "broadcast", module + "/unicast", false},
+		{"broadcast/x.go", "broadcast", module + "/outbox", false},
 		{"broadcast/x.go", "broadcast", module + "/sp", false},
 		{"cmd/parley/x.go", "main", module + "/broadcast", true},
 		{"broadcast/x.go", "broadcast", "encoding/json", true},
@@ -294,7 +301,7 @@ func TestImportRules(t *testing.T) {
 		{"client/x.go", "client", module + "/unicast", false},
 		{"outbox/store.go", "outbox", "go.etcd.io/bbolt", true},
 		{"unicast/x.go", "unicast", "go.etcd.io/bbolt", false},
-		{"outbox/x.go", "outbox", module + "/cluster", false},
+		{"outbox/x.go", "outbox", module + "/pubsub", false},
 		{"outbox/x_test.go", "outbox", "pgregory.net/rapid", true},
 		{"outbox/x.go", "outbox", "pgregory.net/rapid", false},
 	}

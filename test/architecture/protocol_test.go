@@ -4,21 +4,14 @@ import (
 	"go/ast"
 	"regexp"
 	"testing"
-
-	"github.com/parley-mesh/parley/internal/protocol"
-	"github.com/parley-mesh/parley/rekey"
 )
 
 func TestReservedTopicsAreInOneTable(t *testing.T) {
 	rule{
-		find:       findReservedTopics,
-		advice:     "use a constant from internal/protocol",
-		exceptions: map[string]string{`"$keys"`: "public API, whose documentation shows the value"},
-		examples:   []string{`const topic = "$news"`},
+		find:     findReservedTopics,
+		advice:   "use a constant from internal/protocol",
+		examples: []string{`const topic = "$news"`},
 	}.enforce(t)
-	if rekey.Topic != protocol.TopicKeys {
-		t.Errorf("rekey.Topic is %q, but the table has %q", rekey.Topic, protocol.TopicKeys)
-	}
 }
 
 var reservedTopic = regexp.MustCompile(`^"\$[a-z][a-z.]*"$`)

@@ -19,6 +19,7 @@ import (
 
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/auth/pki"
 	"github.com/parley-mesh/parley/sp"
 	"github.com/parley-mesh/parley/unicast"
 )
@@ -27,7 +28,7 @@ import (
 type securedCluster struct {
 	t         testing.TB
 	name      string
-	authority *identity.Authority
+	authority *pki.Authority
 	key       []byte // gossip key
 	dir       string
 	profile   cluster.Profile // defaults to LAN, because Local marks a node as failed after a 3 s stall
@@ -41,7 +42,7 @@ func newCluster(t testing.TB) *securedCluster {
 	_, w.elsewhere = listenBystander(t)
 	_, _ = rand.Read(w.key)
 	var err error
-	if w.authority, err = identity.NewAuthority(w.name, identity.AuthorityConfig{}); err != nil {
+	if w.authority, err = pki.NewAuthority(w.name, pki.AuthorityConfig{}); err != nil {
 		t.Fatal(err)
 	}
 	return w
@@ -55,13 +56,13 @@ func (w *securedCluster) pair() (victim, honest *node) {
 }
 
 // issue creates the identity directory of a node and returns its path.
-func (w *securedCluster) issue(name string, leaf identity.Leaf) string {
+func (w *securedCluster) issue(name string, leaf pki.Leaf) string {
 	w.t.Helper()
 	dir := filepath.Join(w.dir, name)
 	if _, err := w.authority.Issue(dir, name, leaf); err != nil {
 		w.t.Fatal(err)
 	}
-	w.write(name, identity.FileGossipKeys, base64.StdEncoding.EncodeToString(w.key)+"\n")
+	w.write(name, pki.FileGossipKeys, base64.StdEncoding.EncodeToString(w.key)+"\n")
 	return dir
 }
 
@@ -73,7 +74,7 @@ func (w *securedCluster) write(name, file, text string) {
 }
 
 // identity issues and loads a certificate for an attacker.
-func (w *securedCluster) identity(name string, leaf identity.Leaf) *identity.Identity {
+func (w *securedCluster) identity(name string, leaf pki.Leaf) *identity.Identity {
 	w.t.Helper()
 	id, err := identity.Load(w.issue(name, leaf))
 	if err != nil {
@@ -92,7 +93,7 @@ type node struct {
 func (w *securedCluster) start(name string, spec nodeSpec) *node {
 	w.t.Helper()
 	if spec.Dir == "" {
-		spec.Dir = w.issue(name, identity.Leaf{})
+		spec.Dir = w.issue(name, pki.Leaf{})
 	}
 	if len(w.nodes) > 0 {
 		spec.Seed = w.nodes[0].hello.URL

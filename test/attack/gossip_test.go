@@ -15,7 +15,7 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 )
 
 // This file builds raw gossip for the tests: memberlist's messages and the encryption that nodes wrap them in.
@@ -124,7 +124,7 @@ func sealed(aead cipher.AEAD, b []byte) []byte { return aead.Seal([]byte{kindSea
 type record struct {
 	raw  []byte
 	addr netip.AddrPort
-	meta codec.Metadata
+	meta wirefmt.Metadata
 }
 
 // key returns the node's name in memberlist.
@@ -135,7 +135,7 @@ func findRecords(b []byte) (found []record) {
 	for i := 3; i < len(b); i++ {
 		size := 0
 		switch {
-		case !codec.IsRecord(b[i:]):
+		case !wirefmt.IsRecord(b[i:]):
 		case b[i-2] == 0xc4 || b[i-2] == 0xd9:
 			size = int(b[i-1])
 		case b[i-3] == 0xc5 || b[i-3] == 0xda:
@@ -144,11 +144,11 @@ func findRecords(b []byte) (found []record) {
 		if size == 0 || i+size > len(b) {
 			continue
 		}
-		signed, err := codec.ParseRecord(b[i : i+size])
+		signed, err := wirefmt.ParseRecord(b[i : i+size])
 		if err != nil {
 			continue
 		}
-		if meta, err := codec.ParseMetadata(signed.Metadata); err == nil {
+		if meta, err := wirefmt.ParseMetadata(signed.Metadata); err == nil {
 			found = append(found, record{b[i : i+size], signed.Addr, meta})
 		}
 	}

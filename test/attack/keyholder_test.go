@@ -14,8 +14,8 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cluster"
-	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/auth/pki"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/internal/testutil/freeport"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
@@ -43,10 +43,10 @@ func TestGossipKeyAloneCannotForge(t *testing.T) {
 	t.Parallel()
 	w := newCluster(t)
 	victim, _ := w.pair()
-	honest := w.fetchRecords(victim, w.identity("spy", identity.Leaf{}))["honest"]
+	honest := w.fetchRecords(victim, w.identity("spy", pki.Leaf{}))["honest"]
 	k := &keyHolder{w, sealer(t, w.key)}
 	say := func(messages ...[]byte) func(testing.TB) { return k.sender(victim, messages...) }
-	plain := func(md codec.Metadata) []byte {
+	plain := func(md wirefmt.Metadata) []byte {
 		b, err := md.Append(nil)
 		if err != nil {
 			t.Fatal(err)
@@ -65,7 +65,7 @@ func TestGossipKeyAloneCannotForge(t *testing.T) {
 		{"a node is elsewhere, by its own record", say(alive(honest.key(), w.elsewhere, honest.raw, versions)),
 			func(s *nodeStats) *uint64 { return &s.Gossip.Rejected.Address }, nil},
 		{"a node offers its services elsewhere", say(alive(honest.key(), honest.addr, plain(moved), versions)), unsigned, nil},
-		{"a node that is not there", say(alive("ghost~0000000000000001", w.elsewhere, plain(codec.Metadata{Name: "ghost", Instance: 1, Epoch: 1}), versions)), unsigned, nil},
+		{"a node that is not there", say(alive("ghost~0000000000000001", w.elsewhere, plain(wirefmt.Metadata{Name: "ghost", Instance: 1, Epoch: 1}), versions)), unsigned, nil},
 		{"metadata of 50 KiB", say(alive("ghost~0000000000000001", w.elsewhere, make([]byte, 50<<10), versions)), refused, nil},
 		{"metadata of 5 KiB", say(alive("ghost~0000000000000001", w.elsewhere, make([]byte, 5<<10), versions)),
 			func(s *nodeStats) *uint64 { return &s.Gossip.Rejected.Metadata }, nil},
@@ -120,7 +120,7 @@ func TestForgedDeath(t *testing.T) {
 			t.Parallel()
 			w := newCluster(t)
 			victim, honest := w.pair()
-			known := w.fetchRecords(victim, w.identity("spy", identity.Leaf{}))["honest"]
+			known := w.fetchRecords(victim, w.identity("spy", pki.Leaf{}))["honest"]
 			k := &keyHolder{w, sealer(t, w.key)}
 			before := victim.look().Members
 			victim.withstand(t, attack{"at first", k.sender(victim, tt.does(w, known)...), func(s *nodeStats) *uint64 { return &s.Gossip.Asked },
@@ -156,7 +156,7 @@ func TestReflection(t *testing.T) {
 	for _, a := range []attack{
 		{"ping", k.sender(victim, message(kindPing, field{"SeqNo", 1}, field{"SourceAddr", ip}, field{"SourcePort", port})), refused, nil},
 		{"ping in a member's name", k.sender(victim, message(kindPing, field{"SeqNo", 1}, field{"SourceAddr", ip}, field{"SourcePort", port},
-			field{"SourceNode", w.fetchRecords(victim, w.identity("spy", identity.Leaf{}))["honest"].key()})), refused, nil},
+			field{"SourceNode", w.fetchRecords(victim, w.identity("spy", pki.Leaf{}))["honest"].key()})), refused, nil},
 		{"ping on behalf of another", k.sender(victim, message(kindIndirectPing, field{"SeqNo", 1}, field{"Target", ip}, field{"Port", port})), refused, nil},
 	} {
 		victim.withstand(t, a)

@@ -22,7 +22,9 @@ import (
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/auth/pki"
 	"github.com/parley-mesh/parley/internal/net/underlay"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/sp"
 	"github.com/parley-mesh/parley/unicast"
@@ -36,18 +38,18 @@ type member struct {
 
 func newMember(w *securedCluster) *member {
 	w.t.Helper()
-	return &member{keyHolder{w, sealer(w.t, w.key)}, w.identity("mallory", identity.Leaf{})}
+	return &member{keyHolder{w, sealer(w.t, w.key)}, w.identity("mallory", pki.Leaf{})}
 }
 
 // record returns a node record with the given metadata and mallory's valid signature.
 func (m *member) record(addr netip.AddrPort, stamp uint64, meta any) []byte {
 	m.t.Helper()
-	r := codec.Record{Addr: addr, Stamp: stamp}
+	r := wirefmt.Record{Addr: addr, Stamp: stamp}
 	var err error
 	switch meta := meta.(type) {
 	case []byte:
 		r.Metadata = meta
-	case codec.Metadata:
+	case wirefmt.Metadata:
 		r.Metadata, err = meta.Append(nil)
 	}
 	if err == nil {
@@ -82,7 +84,7 @@ func TestForgedGossipFromMemberIsRejected(t *testing.T) {
 	victim, _ := w.pair()
 	m := newMember(w)
 	honest := w.fetchRecords(victim, m.id)["honest"]
-	mallory, err := (&codec.Metadata{Name: "mallory", Instance: 1, Epoch: 1}).Append(nil)
+	mallory, err := (&wirefmt.Metadata{Name: "mallory", Instance: 1, Epoch: 1}).Append(nil)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -141,7 +143,7 @@ func TestMemberCannotFloodBystander(t *testing.T) {
 	}
 	m := newMember(w)
 	instance := w.fetchRecords(victim, m.id)["victim"].meta.Instance
-	latest := codec.Metadata{Name: "mallory", Instance: 1, Epoch: 2}
+	latest := wirefmt.Metadata{Name: "mallory", Instance: 1, Epoch: 2}
 	for _, tt := range []struct {
 		name string
 		most int // bytes per second; 0 if no packet is expected
@@ -149,7 +151,7 @@ func TestMemberCannotFloodBystander(t *testing.T) {
 	}{
 		{"records", 0, func(_ uint64, record []byte, _ netip.AddrPort) []byte { return parleyFrame(frameRecord, record) }},
 		{"service queries", 0, func(start uint64, record []byte, _ netip.AddrPort) []byte {
-			q := codec.ServiceQuery{Token: start, Owner: instance, From: "mallory", FromInstance: start}
+			q := wirefmt.ServiceQuery{Token: start, Owner: instance, From: "mallory", FromInstance: start}
 			text, err := q.Append(nil)
 			if err != nil {
 				t.Fatal(err)
@@ -184,7 +186,7 @@ func TestMemberCannotFloodBystander(t *testing.T) {
 				}
 			}()
 			for i := range testwait.Size[uint64](100, 1000) {
-				record := m.record(at, i+1, codec.Metadata{Name: "mallory", Instance: i + 2, Epoch: 1})
+				record := m.record(at, i+1, wirefmt.Metadata{Name: "mallory", Instance: i + 2, Epoch: 1})
 				m.sender(victim, tt.says(i+2, record, at))(t)
 			}
 			sum, took := <-got, time.Since(began)
@@ -221,7 +223,7 @@ func TestForgedSenderIsRejected(t *testing.T) {
 	victim, _ := w.pair()
 	m := newMember(w)
 	envelope := func(kind codec.Kind, to string) []byte {
-		env := codec.Envelope{Kind: kind, ID: codec.NewID(1, uint64(time.Now().UnixNano())), From: "honest", To: to, Topic: "news", Body: []byte("lie")}
+		env := wirefmt.Envelope{Kind: kind, ID: wirefmt.NewID(1, uint64(time.Now().UnixNano())), From: "honest", To: to, Topic: "news", Body: []byte("lie")}
 		b, err := env.Append(nil)
 		if err != nil {
 			t.Fatal(err)
@@ -241,7 +243,7 @@ func TestForgedSenderIsRejected(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if r, err := codec.ParseReply(answer, codec.MaxBody); err != nil || r.Status != codec.StatusUnproven {
+			if r, err := wirefmt.ParseReply(answer, wirefmt.MaxBody); err != nil || r.Status != wirefmt.StatusUnproven {
 				t.Errorf("got reply %+v, %v; want StatusUnproven", r, err)
 			}
 		}, func(s *nodeStats) *uint64 { return &s.Request.Unproven }, func(s *nodeStats) {
@@ -269,7 +271,7 @@ func TestForgedSenderIsRejected(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			m.sender(victim, parleyFrame(frameGossip, codec.AppendSealed(nil, seal, text)))(t)
+			m.sender(victim, parleyFrame(frameGossip, wirefmt.AppendSealed(nil, seal, text)))(t)
 		}, func(s *nodeStats) *uint64 { return &s.Broadcast.Unproven }, func(s *nodeStats) {
 			s.Broadcast.Malformed, s.Broadcast.RelaysDropped, s.Gossip.GossipReceived = 0, 0, 0
 		}},
@@ -360,13 +362,13 @@ func TestWrongNodeAtTheAddress(t *testing.T) {
 func TestInvalidCertificatesAreRejected(t *testing.T) {
 	t.Parallel()
 	w, foreign := newCluster(t), newCluster(t)
-	brief := w.issue("late", identity.Leaf{Lifetime: time.Second})
-	late, err := tls.LoadX509KeyPair(filepath.Join(brief, identity.FileCertificate), filepath.Join(brief, identity.FileKey))
+	brief := w.issue("late", pki.Leaf{Lifetime: time.Second})
+	late, err := tls.LoadX509KeyPair(filepath.Join(brief, pki.FileCertificate), filepath.Join(brief, pki.FileKey))
 	if err != nil {
 		t.Fatal(err)
 	}
-	w.issue("victim", identity.Leaf{})
-	w.write("victim", identity.FileRevoked, "node:outcast\n")
+	w.issue("victim", pki.Leaf{})
+	w.write("victim", pki.FileRevoked, "node:outcast\n")
 	victim := w.start("victim", nodeSpec{Dir: filepath.Join(w.dir, "victim")})
 	rep := victim.service(unicast.ServiceRep)
 	show := func(id *identity.Identity) *tls.Config {
@@ -375,9 +377,9 @@ func TestInvalidCertificatesAreRejected(t *testing.T) {
 	time.Sleep(time.Until(late.Leaf.NotAfter.Add(time.Second))) // wait for the certificate to expire
 	for name, cfg := range map[string]*tls.Config{
 		"none":            {InsecureSkipVerify: true},
-		"from another CA": show(foreign.identity("honest", identity.Leaf{})),
+		"from another CA": show(foreign.identity("honest", pki.Leaf{})),
 		"expired":         {InsecureSkipVerify: true, Certificates: []tls.Certificate{late}},
-		"revoked":         show(w.identity("outcast", identity.Leaf{})),
+		"revoked":         show(w.identity("outcast", pki.Leaf{})),
 	} {
 		knock := func(addr, protocol string) func(testing.TB) {
 			return func(t testing.TB) {

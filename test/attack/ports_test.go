@@ -13,7 +13,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/auth/pki"
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
 
@@ -57,7 +57,7 @@ func TestOnlySharedPortsAreOpen(t *testing.T) {
 			m, flags := harness.NewMachine(t), []string{"--plain", "on"}
 			if secured {
 				w := newCluster(t)
-				flags = append(flags, "--cluster", w.name, "--identity", w.issue("victim", identity.Leaf{}))
+				flags = append(flags, "--cluster", w.name, "--identity", w.issue("victim", pki.Leaf{}))
 			}
 			checkPorts(t, m.Agent("victim", flags...), secured)
 		})

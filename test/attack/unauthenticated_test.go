@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/auth/pki"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/unicast"
 )
@@ -22,7 +22,7 @@ func TestUnauthenticatedGossipIsRejected(t *testing.T) {
 	t.Parallel()
 	w := newCluster(t)
 	victim, _ := w.pair()
-	honest := w.fetchRecords(victim, w.identity("spy", identity.Leaf{}))["honest"]
+	honest := w.fetchRecords(victim, w.identity("spy", pki.Leaf{}))["honest"]
 	other := make([]byte, 32)
 	_, _ = rand.Read(other)
 	believed := labeled(w.name, alive(honest.key(), w.elsewhere, honest.raw, versions))

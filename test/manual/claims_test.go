@@ -147,11 +147,8 @@ var securityClaims = map[string][]string{
 		"cmd/internal/ca/authority/sim.TestOnlyServerIsRebuiltFromAnOldBackupOfTheCA",
 		"cmd/internal/ca/authority/sim.TestInvitationThatWorksAgainAfterARestoreIsContested",
 	},
-	"Go code that hides the node": {
-		"test/scenarios.TestDecoratedMailboxKeepsThePolicy", "test/scenarios.TestDecoratedBroadcasterKeepsThePolicy",
-		"test/scenarios.TestDecoratedDirectoryKeepsTLSAndThePolicy", "test/scenarios.TestDecoratorThatHidesTheIdentityIsRefused",
-	},
-	"An old gossip key": {"cmd/parley.TestGossipKeysRotateWhileNodesRun"},
+	"Endpoints that a Go program looks up": {"test/scenarios.TestWrappedDirectoryKeepsTLSForSP"},
+	"An old gossip key":                    {"cmd/parley.TestGossipKeysRotateWhileNodesRun"},
 	"On the network path": {
 		"identity.TestHandshakeAndSealAuthenticateNames", "cluster.TestPacketEncryption", "cluster.TestGossipKeyBlocksForgedPackets",
 		"unicast.TestImpostorAtNodeAddressGetsNoMessage", "cluster.TestForgedAliveMessagesAreRejected", "test/attack.TestReplay",
@@ -175,7 +172,7 @@ var securityClaims = map[string][]string{
 		"unicast.TestForgedSenderNameIsRejected", "unicast.TestMessageIDOfAnotherNodeGivesNoAccess", "unicast.TestStreamIDsOfOthers",
 		"broadcast.TestForgedGossip", "sp.TestNamedConnectionsAreAuthenticated",
 	},
-	"Groups": {"test/scenarios.TestGroupPolicy", "identity.TestNewPolicyMustSayWhoMayEnterAndOffer"},
+	"Groups": {"test/scenarios.TestGroupPolicy", "internal/auth/policy.TestNewPolicyMustSayWhoMayEnterAndOffer"},
 	"Fair shares": {
 		"cluster.TestNewInstancesAreRateLimitedPerName", "cluster.TestChecksOfOneNameAreLimited",
 		"cluster.TestInstancesShareLimits", "cluster.TestMemberLogIsRateLimitedPerName", "unicast/internal/once.TestFullKeysLeaveCapacityForSmallSenders",
@@ -188,7 +185,7 @@ var securityClaims = map[string][]string{
 	},
 	"Malformed input": {
 		"test/attack.TestForgedGossipFromMemberIsRejected", "test/attack.TestServiceAtThirdPartyAddressIsRejected", "test/attack.TestMemberCannotFloodBystander",
-		"rekey.TestMaliciousNodeCannotLockOutAnother",
+		"internal/auth/rekey.TestMaliciousNodeCannotLockOutAnother",
 	},
 	"Remaining capabilities": {
 		"sp.TestPolicyRestrictsProviders", "broadcast.TestFalseReportSuppressesNoLaterMessage",
@@ -347,7 +344,7 @@ var securityClaims = map[string][]string{
 	},
 	"Shared outbox": {
 		"outbox.TestWorkerAuthorizesHostAndOrigin", "cmd/internal/replicated/sharedoutbox.TestHostAppliesThePolicyToEveryCall",
-		"cmd/internal/replicated/replica.TestOnlyServersReachRaft", "status.TestWorkerTrustsThePeersOfItsListedServers",
+		"cmd/internal/replicated/replica.TestOnlyServersReachRaft", "internal/monitor/status.TestWorkerTrustsThePeersOfItsListedServers",
 	},
 	"Disks": {
 		"cmd/parley.TestDataDirectories",

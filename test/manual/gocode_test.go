@@ -21,7 +21,7 @@ var (
 	goPages = []string{"docs/go/*.md", "docs/clients/go.md"}
 
 	goSources = []string{
-		"example_*_test.go", "client/example_test.go", "parleytest/billing_test.go", "examples/hello/main.go", "examples/embed/tracing/tracing.go",
+		"example_test.go", "client/example_test.go", "parleytest/billing_test.go", "examples/hello/main.go", "otelparley/example_test.go",
 		"examples/web/web.go", "examples/grpc/client.go", "examples/raft/transport.go", "test/manual/goclient/guide_test.go",
 		"test/manual/embed/secured_test.go",
 	}
@@ -112,4 +112,12 @@ func goText(t *testing.T, path string) string {
 		t.Fatal(err)
 	}
 	return strings.ReplaceAll(string(text), "\r\n", "\n")
+}
+
+func glob(t *testing.T, pattern string) []string {
+	paths, err := filepath.Glob(filepath.FromSlash(pattern))
+	if err != nil || len(paths) == 0 {
+		t.Fatalf("%s: %v, %v", pattern, paths, err)
+	}
+	return paths
 }

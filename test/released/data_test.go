@@ -20,9 +20,9 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley"
-	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/friend"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/internal/testutil/feedtest"
 	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/outbox"
@@ -233,12 +233,12 @@ func TestStoredWatermarkPreventsDuplicates(t *testing.T) {
 		one := start("node1", nil)
 		start("node2", handler)
 		deliver := func(seq uint64) (settled uint64) {
-			batch := codec.OutboxBatch{Stream: parseID(t, c.Stream), Acked: seq - 1, First: seq, Items: []codec.OutboxItem{*newItem()}}
+			batch := wirefmt.OutboxBatch{Stream: parseID(t, c.Stream), Acked: seq - 1, First: seq, Items: []wirefmt.OutboxItem{*newItem()}}
 			body, err := batch.Append(nil)
 			check(t, err)
-			answer, err := one.Mail.RequestReserved(t.Context(), "node2", "$outbox", body)
+			answer, err := friend.Of(one.Mail).RequestReserved(t.Context(), "node2", "$outbox", body)
 			check(t, err)
-			reply, err := codec.ParseOutboxReply(answer)
+			reply, err := wirefmt.ParseOutboxReply(answer)
 			check(t, err)
 			return reply.Last
 		}
@@ -259,7 +259,7 @@ func TestStoredReceiptsPreventDuplicates(t *testing.T) {
 		check(t, two.Enter("@workers"))
 		check(t, one.Cluster.WaitForNode(t.Context(), "@workers", unicast.ServiceRep))
 		dispatch := func(id [16]byte) {
-			sendJob(t, one, "@workers", codec.OutboxJob{ID: id, Seq: 1, Attempt: uint64(id[0]), Instance: two.Cluster.Instance(), Item: newItem()})
+			sendJob(t, one, "@workers", wirefmt.OutboxJob{ID: id, Seq: 1, Attempt: uint64(id[0]), Instance: two.Cluster.Instance(), Item: newItem()})
 		}
 		for _, id := range c.Receipts {
 			dispatch(parseID(t, id))
@@ -275,7 +275,7 @@ func TestStoredReceiptsPreventDuplicates(t *testing.T) {
 }
 
 // sendJob sends a job to a member of group as an outbox does, and waits for the reply.
-func sendJob(t *testing.T, from *parley.Node, group string, job codec.OutboxJob) {
+func sendJob(t *testing.T, from *parley.Node, group string, job wirefmt.OutboxJob) {
 	body, err := job.Append(nil)
 	check(t, err)
 	feed := wiring.FeedConfig{Group: group, Topic: job.Item.Topic, Reserved: "$outbox.job"}
@@ -283,8 +283,8 @@ func sendJob(t *testing.T, from *parley.Node, group string, job codec.OutboxJob)
 	check(t, err)
 }
 
-func newItem() *codec.OutboxItem {
-	return &codec.OutboxItem{Topic: "default", Put: time.Now(), Body: []byte("hello")}
+func newItem() *wirefmt.OutboxItem {
+	return &wirefmt.OutboxItem{Topic: "default", Put: time.Now(), Body: []byte("hello")}
 }
 
 func parseID(t *testing.T, text string) [16]byte {

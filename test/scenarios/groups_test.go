@@ -17,7 +17,7 @@ import (
 	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/auth/pki"
 	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/testutil/feedtest"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
@@ -419,7 +419,7 @@ func TestGroupThroughARelay(t *testing.T) {
 func TestGroupFeed(t *testing.T) {
 	withWorkers(t, oneSlot(0, 0), func(t *testing.T, p *workerPool) {
 		for _, w := range p.workers {
-			must(t, w.Mail.Reserve("$test", func(ctx context.Context, _ string, body []byte) ([]byte, error) {
+			must(t, friend.Of(w.Mail).Reserve("$test", func(ctx context.Context, _ string, body []byte) ([]byte, error) {
 				release, err := friend.Of(w.Mail).Slots("", "job").Acquire(ctx) // the job already holds this slot
 				if err == nil {
 					release()
@@ -452,21 +452,21 @@ func TestGroupFeed(t *testing.T) {
 }
 
 // issue returns a new identity directory.
-func issue(t *testing.T, ca *identity.Authority, name string) string {
+func issue(t *testing.T, ca *pki.Authority, name string) string {
 	dir := t.TempDir()
-	_, err := ca.Issue(dir, name, identity.Leaf{})
+	_, err := ca.Issue(dir, name, pki.Leaf{})
 	must(t, err)
-	must(t, os.WriteFile(filepath.Join(dir, identity.FileGossipKeys), []byte(strings.Repeat("Ab", 21)+"A=\n"), 0o600))
+	must(t, os.WriteFile(filepath.Join(dir, pki.FileGossipKeys), []byte(strings.Repeat("Ab", 21)+"A=\n"), 0o600))
 	return dir
 }
 
 func TestGroupPolicy(t *testing.T) {
 	simulate(t, func(t *testing.T, c *parleytest.Cluster) {
-		ca, err := identity.NewAuthority("test", identity.AuthorityConfig{})
+		ca, err := pki.NewAuthority("test", pki.AuthorityConfig{})
 		must(t, err)
 		start := func(name, policy string) *parley.Node {
 			dir := issue(t, ca, name)
-			must(t, os.WriteFile(filepath.Join(dir, identity.FilePolicy), []byte(policy), 0o600))
+			must(t, os.WriteFile(filepath.Join(dir, pki.FilePolicy), []byte(policy), 0o600))
 			return c.Start(parley.Config{Name: name, Identity: dir, Handler: oneSlot(time.Second)[0],
 				Cluster: cluster.Config{Tags: map[string]string{"role": "web"}}})
 		}
@@ -488,7 +488,7 @@ func TestGroupPolicy(t *testing.T) {
 		}
 		wantUndelivered(t, p.front.Mail.Push(t.Context(), "@workers", "job", make([]byte, 65<<10)), unicast.ErrForbidden, "")
 
-		must(t, os.WriteFile(filepath.Join(p.front.Cluster.Identity().Dir(), identity.FilePolicy), []byte("node:guest enter workers"), 0o600))
+		must(t, os.WriteFile(filepath.Join(p.front.Cluster.Identity().Dir(), pki.FilePolicy), []byte("node:guest enter workers"), 0o600))
 		must(t, p.front.Cluster.ReloadIdentity())
 		if counts, _ := p.run(2, 1); counts["guest"] != 2 {
 			t.Errorf("after the policy change: got %v, want both jobs at guest", counts)

@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley"
-	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/auth/pki"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/parleytest"
 	"github.com/parley-mesh/parley/unicast"
@@ -101,7 +101,7 @@ func tenReceivers(t *testing.T, cut time.Duration) {
 		c, log := parleytest.New(t), slog.New(slog.DiscardHandler)
 		// Without identities, the partitioned node's failure reports about the others would be accepted after the
 		// partition heals.
-		ca, err := identity.NewAuthority("test", identity.AuthorityConfig{})
+		ca, err := pki.NewAuthority("test", pki.AuthorityConfig{})
 		must(t, err)
 		start := func(name string, h unicast.Handler) *parley.Node {
 			return c.Start(parley.Config{Name: name, Identity: issue(t, ca, name), Logger: log, Handler: h})

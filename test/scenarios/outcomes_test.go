@@ -70,7 +70,7 @@ func TestKeyBelongsToOneMessage(t *testing.T) {
 			must(t, err)
 			must(t, send(codec.WithHeaders(ctx, traced), "a", "orders", "tea", unicast.TTL(time.Minute)))
 
-			wantOutcome(t, send(ctx, "b", "fails", ""), unicast.Handled, nil, "out of paper")
+			wantOutcome(t, send(ctx, "b", "fails", ""), unicast.HandlerFailed, nil, "out of paper")
 			reused(send(ctx, "b", "orders", ""), "whose handler failed")
 
 			var first sync.WaitGroup
@@ -116,7 +116,7 @@ func TestInterruptedHandlerIsUnknown(t *testing.T) {
 			}
 			ctx := p.within(time.Hour)
 			wantOutcome(t, from.Mail.Send(ctx, "w1", "lost", nil, unicast.Idempotent), unicast.Unknown, unicast.ErrNoResult, "its process died")
-			wantOutcome(t, from.Mail.Send(ctx, "w1", "nested", nil), unicast.Handled, nil, "")
+			wantOutcome(t, from.Mail.Send(ctx, "w1", "nested", nil), unicast.HandlerFailed, nil, "")
 		}
 		if n := p.workers[0].Mail.Stats().Send.Received; n != 12 {
 			t.Errorf("the receiver counted %d sends, want 12", n)
@@ -190,8 +190,8 @@ func TestForwardedErrUnseenCountsAsHandled(t *testing.T) {
 		subscribeKnown(t, b, forward)
 		subscribeKnown(t, b, forward, pubsub.Group("g"))
 		r, _ := a.Topics.Publish(t.Context(), "news", nil, pubsub.Acked)
-		wantOutcome(t, r.Failed["b"], unicast.Handled, nil, "")
-		wantOutcome(t, r.Failed["@g"], unicast.Handled, nil, "")
+		wantOutcome(t, r.Failed["b"], unicast.HandlerFailed, nil, "")
+		wantOutcome(t, r.Failed["@g"], unicast.HandlerFailed, nil, "")
 		if runs.Load() != 2 {
 			t.Errorf("the two handlers ran %d times, want 2", runs.Load())
 		}

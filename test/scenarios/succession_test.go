@@ -9,6 +9,8 @@ import (
 	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/broadcast"
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/friend"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/parleytest"
 	"github.com/parley-mesh/parley/pubsub"
 )
@@ -30,13 +32,13 @@ func TestMessagesOfReplacedInstanceAreRejected(t *testing.T) {
 
 		for i, instance := range []uint64{dead, a.Cluster.Instance(), dead, a.Cluster.Instance()} {
 			number, body := uint64(i+1), fmt.Append(nil, i+1)
-			call := codec.TopicCall{Op: codec.TopicChainedBatch, From: instance, To: b.Cluster.Instance(), Number: number}
-			head := codec.TopicHead{Topic: "news"}
-			must(t, a.Mail.SendReserved(t.Context(), "b", "$topics", codec.AppendTopicBody(head.Append(call.Append(nil), 1), body)))
-			env := codec.Envelope{Kind: codec.KindBroadcast, ID: codec.NewID(instance, number), From: "a", Topic: "t", Body: body}
+			call := wirefmt.TopicCall{Op: wirefmt.TopicChainedBatch, From: instance, To: b.Cluster.Instance(), Number: number}
+			head := wirefmt.TopicHead{Topic: "news"}
+			must(t, friend.Of(a.Mail).SendReserved(t.Context(), "b", "$topics", wirefmt.AppendTopicBody(head.Append(call.Append(nil), 1), body)))
+			env := wirefmt.Envelope{Kind: codec.KindBroadcast, ID: wirefmt.NewID(instance, number), From: "a", Topic: "t", Body: body}
 			frame, err := env.Append(nil)
 			must(t, err)
-			_ = a.Mail.SendReserved(t.Context(), "b", "$broadcast", frame) // the third is rejected
+			_ = friend.Of(a.Mail).SendReserved(t.Context(), "b", "$broadcast", frame) // the third is rejected
 		}
 		time.Sleep(time.Second)
 		for messages, want := range map[chan string]string{published: "[1 2 lagged 1 4]", cast: "[1 2 4]"} {

@@ -14,7 +14,7 @@ import (
 	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/auth/pki"
 	"github.com/parley-mesh/parley/parleytest"
 )
 
@@ -119,7 +119,7 @@ func TestWatchHonoursThePolicy(t *testing.T) {
 		c.Converge()
 		next := watch(t, front, "@cache")
 		next("guest", "w1")
-		must(t, os.WriteFile(filepath.Join(cfg.Identity, identity.FilePolicy), []byte("node:w* enter cache\n"), 0o600))
+		must(t, os.WriteFile(filepath.Join(cfg.Identity, pki.FilePolicy), []byte("node:w* enter cache\n"), 0o600))
 		next("w1")
 	})
 }

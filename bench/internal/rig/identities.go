@@ -6,12 +6,12 @@ import (
 	"os"
 	"path/filepath"
 
-	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/auth/pki"
 )
 
 // IssueIdentities creates a CA and a gossip key, and writes the identity of each named node to dir/NAME.
 func IssueIdentities(dir string, names ...string) error {
-	ca, err := identity.NewAuthority("bench", identity.AuthorityConfig{})
+	ca, err := pki.NewAuthority("bench", pki.AuthorityConfig{})
 	if err != nil {
 		return err
 	}
@@ -19,10 +19,10 @@ func IssueIdentities(dir string, names ...string) error {
 	_, _ = rand.Read(key[:]) // never fails
 	line := base64.StdEncoding.EncodeToString(key[:]) + "\n"
 	for _, name := range names {
-		if _, err := ca.Issue(filepath.Join(dir, name), name, identity.Leaf{}); err != nil {
+		if _, err := ca.Issue(filepath.Join(dir, name), name, pki.Leaf{}); err != nil {
 			return err
 		}
-		if err := os.WriteFile(filepath.Join(dir, name, identity.FileGossipKeys), []byte(line), 0o600); err != nil {
+		if err := os.WriteFile(filepath.Join(dir, name, pki.FileGossipKeys), []byte(line), 0o600); err != nil {
 			return err
 		}
 	}

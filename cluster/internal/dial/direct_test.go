@@ -5,9 +5,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/net/tcp"
 	"github.com/parley-mesh/parley/internal/net/underlay"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/internal/testutil/simnet"
 )
 
@@ -29,7 +29,7 @@ func TestDialForAnEarlierInstanceIsRejected(t *testing.T) {
 	withCluster(t, func(c *testCluster) {
 		a, earlier := c.member("a"), c.member("b")
 		earlier.dialer.Transport.Shutdown()
-		later := c.start(codec.Metadata{Name: "b"}, earlier.host, earlier.record.Addr.Addr())
+		later := c.start(wirefmt.Metadata{Name: "b"}, earlier.host, earlier.record.Addr.Addr())
 		a.wantFailure(earlier, underlay.DialOptions{}, errHungUp)
 		a.wantPath(later, underlay.RouteDirect, "")
 	})
@@ -49,7 +49,7 @@ func TestDialNoticesARepairedLinkQuickly(t *testing.T) {
 func TestSearchSkipsAnAddressAtWhichAnotherNodeResponds(t *testing.T) {
 	withCluster(t, func(c *testCluster) {
 		a, other, actual := c.member("a"), c.member("other"), c.publicAddr()
-		md := codec.Metadata{Name: "b", Also: []netip.Addr{actual}}
+		md := wirefmt.Metadata{Name: "b", Also: []netip.Addr{actual}}
 		b := c.start(md, c.network.AddHost(netip.PrefixFrom(actual, 32)), other.record.Addr.Addr())
 		for range 2 {
 			a.wantPath(b, underlay.RouteDirect, "")
@@ -65,7 +65,7 @@ func TestDialFailsOverToAnotherAddress(t *testing.T) {
 	withCluster(t, func(c *testCluster) {
 		a, main, spare := c.member("a"), c.publicAddr(), c.publicAddr()
 		host := c.network.AddHost(netip.PrefixFrom(main, 32), netip.PrefixFrom(spare, 32))
-		b := c.start(codec.Metadata{Name: "b", Also: []netip.Addr{spare}}, host, main)
+		b := c.start(wirefmt.Metadata{Name: "b", Also: []netip.Addr{spare}}, host, main)
 		a.wantPath(b, underlay.RouteDirect, "")
 		host.MoveTo(nil, netip.PrefixFrom(spare, 32))
 		sleep(time.Minute)
@@ -78,7 +78,7 @@ func TestDialFailsOverToAnotherAddress(t *testing.T) {
 func TestForwardedPortCarriesConnectionsButNoPackets(t *testing.T) {
 	withCluster(t, func(c *testCluster) {
 		a, site, private := c.member("a"), c.site(simnet.NATDrops), netip.MustParsePrefix("10.0.0.2/24")
-		b := c.start(codec.Metadata{Name: "b"}, site.AddHost(private), private.Addr())
+		b := c.start(wirefmt.Metadata{Name: "b"}, site.AddHost(private), private.Addr())
 		site.Forward(8000, b.record.Addr)
 		a.dialer.NoteReached("b", netip.AddrPortFrom(site.Public(), 8000))
 		a.wantPath(b, underlay.RouteDirect, "")

@@ -21,10 +21,11 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/mlnet"
 	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/cluster/internal/wire"
-	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/auth/pki"
 	"github.com/parley-mesh/parley/internal/limit/ratelog"
 	"github.com/parley-mesh/parley/internal/net/underlay"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/internal/testutil/simnet"
 )
 
@@ -37,7 +38,7 @@ const (
 type testCluster struct {
 	*testing.T
 	network *simnet.Network
-	ca      *identity.Authority
+	ca      *pki.Authority
 	addrs   byte
 	nodes   sync.Map // of *testNode, by name
 }
@@ -55,7 +56,7 @@ type testNode struct {
 
 func withCluster(t *testing.T, test func(*testCluster)) {
 	synctest.Test(t, func(t *testing.T) {
-		ca, err := identity.NewAuthority("test", identity.AuthorityConfig{})
+		ca, err := pki.NewAuthority("test", pki.AuthorityConfig{})
 		c := &testCluster{T: t, network: simnet.New(1), ca: ca}
 		c.check(err)
 		c.network.Add(simnet.Fault{Latency: time.Millisecond, Hits: func(_, _ netip.Addr) bool { return true }})
@@ -81,12 +82,12 @@ func (c *testCluster) publicAddr() netip.Addr {
 	return netip.AddrFrom4([4]byte{203, 0, 113, c.addrs})
 }
 
-func (c *testCluster) member(name string) *testNode { return c.public(codec.Metadata{Name: name}) }
+func (c *testCluster) member(name string) *testNode { return c.public(wirefmt.Metadata{Name: name}) }
 
-func (c *testCluster) home() *testNode { return c.public(codec.Metadata{Name: "home", Home: true}) }
+func (c *testCluster) home() *testNode { return c.public(wirefmt.Metadata{Name: "home", Home: true}) }
 
 // public starts a node with a public address.
-func (c *testCluster) public(md codec.Metadata) *testNode {
+func (c *testCluster) public(md wirefmt.Metadata) *testNode {
 	addr := c.publicAddr()
 	return c.start(md, c.network.AddHost(netip.PrefixFrom(addr, 32)), addr)
 }
@@ -99,12 +100,12 @@ func (c *testCluster) site(nat simnet.NAT) *simnet.Site {
 func (c *testCluster) leaf(name string, site *simnet.Site) *testNode {
 	c.addrs++
 	addr := netip.AddrFrom4([4]byte{192, 168, 0, c.addrs})
-	return c.start(codec.Metadata{Name: name, Leaf: true}, site.AddHost(netip.PrefixFrom(addr, 24)), addr)
+	return c.start(wirefmt.Metadata{Name: name, Leaf: true}, site.AddHost(netip.PrefixFrom(addr, 24)), addr)
 }
 
-func (c *testCluster) start(md codec.Metadata, host *simnet.Host, advertise netip.Addr) *testNode {
+func (c *testCluster) start(md wirefmt.Metadata, host *simnet.Host, advertise netip.Addr) *testNode {
 	dir := c.TempDir()
-	_, err := c.ca.Issue(dir, md.Name, identity.Leaf{})
+	_, err := c.ca.Issue(dir, md.Name, pki.Leaf{})
 	c.check(err)
 	id, err := identity.Load(dir)
 	c.check(err)

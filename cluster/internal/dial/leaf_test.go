@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cluster/internal/wire"
-	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/net/underlay"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/internal/testutil/simnet"
 )
 
@@ -137,9 +137,9 @@ func TestDualStackLeafFallsBackToIPv4ForHolePunching(t *testing.T) {
 	withCluster(t, func(c *testCluster) {
 		home4, home6 := c.publicAddr(), netip.MustParsePrefix("2001:db8:1::1/64")
 		homeHost := c.network.AddHost(home6, netip.PrefixFrom(home4, 32))
-		c.start(codec.Metadata{Name: "home", Home: true, Also: []netip.Addr{home4}}, homeHost, home6.Addr())
+		c.start(wirefmt.Metadata{Name: "home", Home: true, Also: []netip.Addr{home4}}, homeHost, home6.Addr())
 		leaf4, leaf6 := netip.MustParsePrefix("10.0.0.2/24"), netip.MustParsePrefix("2001:db8:2::1/64")
-		dualStack := c.start(codec.Metadata{Name: "dual", Leaf: true}, c.site(simnet.NATDrops).AddHost(leaf4, leaf6), leaf4.Addr())
+		dualStack := c.start(wirefmt.Metadata{Name: "dual", Leaf: true}, c.site(simnet.NATDrops).AddHost(leaf4, leaf6), leaf4.Addr())
 		onlyIPv4 := c.leaf("ipv4", c.site(simnet.NATDrops))
 
 		for range 2 { // the second dial starts a retry in the background

@@ -9,8 +9,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/net/underlay"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 )
 
 var viaRelay = underlay.DialOptions{Via: "relay"}
@@ -38,8 +38,8 @@ func TestLeavesAndObserversAreNotRelays(t *testing.T) {
 		a := c.member("a")
 		c.member("b")
 		c.member("relay")
-		c.public(codec.Metadata{Name: "leaf", Leaf: true})
-		c.public(codec.Metadata{Name: "observer", Observer: true})
+		c.public(wirefmt.Metadata{Name: "leaf", Leaf: true})
+		c.public(wirefmt.Metadata{Name: "observer", Observer: true})
 		if relays := a.dialer.Relays("b"); !slices.Equal(relays, []string{"relay"}) {
 			c.Errorf("got relays %v, want [relay]", relays)
 		}

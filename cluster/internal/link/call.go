@@ -12,6 +12,7 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/internal/wiring"
 )
 
@@ -117,16 +118,16 @@ func timeoutOf(ctx context.Context) (milliseconds uint32) {
 }
 
 func resultOf(reply wire.CallPart) ([]byte, *wiring.GossipCallError) {
-	status := codec.Status(reply.Tag)
-	if status == codec.StatusOK {
+	status := wirefmt.Status(reply.Tag)
+	if status == wirefmt.StatusOK {
 		return reply.Body, nil
 	}
-	text := string(reply.Body[:min(len(reply.Body), codec.MaxText)])
+	text := string(reply.Body[:min(len(reply.Body), wirefmt.MaxText)])
 	failure := &wiring.GossipCallError{Outcome: wiring.NotDelivered, Err: fmt.Errorf("%v: %q", status, text), Status: uint8(status), Text: text}
 	switch status {
-	case codec.StatusHandlerError, codec.StatusHandlerPanic:
+	case wirefmt.StatusHandlerError, wirefmt.StatusHandlerPanic:
 		failure.Outcome = wiring.HandlerFailed
-	case codec.StatusTimeout, codec.StatusForgotten:
+	case wirefmt.StatusTimeout, wirefmt.StatusForgotten:
 		failure.Outcome = wiring.Unknown
 	}
 	return nil, failure

@@ -11,6 +11,7 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/control"
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/internal/testutil/fuzzing"
 )
 
@@ -26,9 +27,9 @@ func serve(t *testing.T, input []byte) (err error) {
 		ctx, cancel := context.WithCancel(t.Context())
 		conn := control.New(listener, func() { cancel(); _ = listener.Close() }, HeartbeatInterval, 0)
 		var s Server
-		err = s.Serve(ctx, conn, "peer", func(ctx context.Context, _ []byte) (codec.Status, []byte) {
+		err = s.Serve(ctx, conn, "peer", func(ctx context.Context, _ []byte) (wirefmt.Status, []byte) {
 			<-ctx.Done()
-			return codec.StatusOK, nil
+			return wirefmt.StatusOK, nil
 		})
 		if len(s.used) > 0 {
 			t.Errorf("the closed link still uses %v", s.used)

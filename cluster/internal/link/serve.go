@@ -8,7 +8,7 @@ import (
 
 	"github.com/parley-mesh/parley/cluster/internal/control"
 	"github.com/parley-mesh/parley/cluster/internal/wire"
-	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 )
 
 // All links from one name may together use quota bytes, because observers share names. Each link counts as linkCost.
@@ -19,8 +19,8 @@ const (
 
 var errQuota = errors.New("the peer has too many links or unanswered calls")
 
-// An AnswerFunc handles a request. If the status is not codec.StatusOK, the reply is the text of an error.
-type AnswerFunc func(ctx context.Context, request []byte) (status codec.Status, reply []byte)
+// An AnswerFunc handles a request. If the status is not wirefmt.StatusOK, the reply is the text of an error.
+type AnswerFunc func(ctx context.Context, request []byte) (status wirefmt.Status, reply []byte)
 
 // Server serves a node's incoming links. The zero value is ready for use, and is safe for concurrent use.
 type Server struct {

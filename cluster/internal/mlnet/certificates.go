@@ -15,6 +15,8 @@ import (
 
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/auth/pki"
+	"github.com/parley-mesh/parley/internal/friend"
 )
 
 // protocolCertificates is the ALPN protocol of a stream that fetches certificates. The request is a count followed by
@@ -24,7 +26,7 @@ const protocolCertificates = "parley/certificates"
 
 const MaxFingerprints = 4096
 
-func (t *Transport) FetchCertificates(ctx context.Context, addr netip.AddrPort, wanted []identity.Fingerprint) error {
+func (t *Transport) FetchCertificates(ctx context.Context, addr netip.AddrPort, wanted []pki.Fingerprint) error {
 	s, err := t.open(ctx, nil, addr.String(), t.StreamTimeout, protocolCertificates)
 	if err != nil {
 		return err
@@ -58,7 +60,7 @@ func readCertificates(r io.Reader, id *identity.Identity, count int) (invalid er
 		if len(der) == 0 {
 			continue
 		}
-		if err := id.Remember(der); err != nil {
+		if err := friend.Of(id).Remember(der); err != nil {
 			invalid = err
 		}
 	}
@@ -66,14 +68,14 @@ func readCertificates(r io.Reader, id *identity.Identity, count int) (invalid er
 }
 
 func serveCertificates(conn io.ReadWriter, id *identity.Identity) error {
-	const size = len(identity.Fingerprint{})
+	const size = len(pki.Fingerprint{})
 	request, err := readCounted(conn, size, MaxFingerprints)
 	if err != nil {
 		return err
 	}
 	w := bufio.NewWriter(conn)
 	for f := range slices.Chunk(request, size) {
-		der := id.Remembered(identity.Fingerprint(f))
+		der := friend.Of(id).Remembered(pki.Fingerprint(f))
 		if _, err := w.Write(wire.Sized(der)); err != nil {
 			return err
 		}

@@ -16,6 +16,7 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/auth/trust"
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/net/middlebox"
 	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/internal/protocol/wiretext"
@@ -159,7 +160,7 @@ func awaitHangUp(ctx context.Context, conn net.Conn) {
 func (s Security) rememberPeer(c *tls.Conn) {
 	if s.Identity != nil {
 		cert := c.ConnectionState().PeerCertificates[0]
-		_ = s.Identity.Remember(cert.Raw)
+		_ = friend.Of(s.Identity).Remember(cert.Raw)
 		if s.OnAccept != nil {
 			s.OnAccept(c.RemoteAddr(), cert)
 		}

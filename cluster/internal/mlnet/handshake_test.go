@@ -13,6 +13,7 @@ import (
 
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/auth/pki"
 	"github.com/parley-mesh/parley/internal/testutil/fuzzing"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
@@ -30,10 +31,10 @@ func keyed(t testing.TB, secrets ...string) Security {
 }
 
 func certified(t testing.TB) Security {
-	a, err := identity.NewAuthority("shop", identity.AuthorityConfig{})
+	a, err := pki.NewAuthority("shop", pki.AuthorityConfig{})
 	must(t, err)
 	dir, s := filepath.Join(t.TempDir(), "a"), keyed(t, testKey)
-	_, err = a.Issue(dir, "a", identity.Leaf{})
+	_, err = a.Issue(dir, "a", pki.Leaf{})
 	must(t, err)
 	s.Identity, err = identity.Load(dir)
 	must(t, err)

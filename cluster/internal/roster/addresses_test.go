@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 )
 
 func TestAddrs(t *testing.T) {
@@ -16,7 +16,7 @@ func TestAddrs(t *testing.T) {
 		{"192.0.2.1:1", "100.64.0.1 192.0.2.1", "[100.64.0.1:1 192.0.2.1:1]", "192.0.2.1:1"},
 		{"127.0.0.1:1", "127.0.0.2 ::1 169.254.1.1 fe80::1 0.0.0.0 224.0.0.1 255.255.255.255", "[127.0.0.1:1]", "127.0.0.1:1"},
 	} {
-		var md codec.Metadata
+		var md wirefmt.Metadata
 		for text := range strings.FieldsSeq(c.also) {
 			md.Also = append(md.Also, netip.MustParseAddr(text))
 		}

@@ -22,6 +22,7 @@ import (
 
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 )
 
 // Status has the values of cluster.Status.
@@ -48,14 +49,14 @@ const CookieTag = "parley/cookie"
 // Record describes one instance. A record in a Table is immutable, so reading it needs no lock.
 type Record struct {
 	// The instance itself provides these fields.
-	codec.Metadata // with Services expanded to full URLs
-	Key            string
-	Addr           netip.AddrPort // current address
-	FirstAddr      netip.AddrPort // initial address, which memberlist still uses
-	Raw            []byte         // as gossiped: the encoded Metadata, or a signed codec.Record that contains it
-	Stamp          uint64         // when it was signed, in Unix milliseconds; 0 if unsigned
-	Seal           []byte         // a suffix of Raw; nil if unsigned
-	Cookie         string         // a secret that is removed from Tags; see mlnet.Cookies
+	wirefmt.Metadata // with Services expanded to full URLs
+	Key              string
+	Addr             netip.AddrPort // current address
+	FirstAddr        netip.AddrPort // initial address, which memberlist still uses
+	Raw              []byte         // as gossiped: the encoded Metadata, or a signed wirefmt.Record that contains it
+	Stamp            uint64         // when it was signed, in Unix milliseconds; 0 if unsigned
+	Seal             []byte         // a suffix of Raw; nil if unsigned
+	Cookie           string         // a secret that is removed from Tags; see mlnet.Cookies
 
 	// This node derives these fields. Inherit carries them over to the instance's next record.
 	Status         Status
@@ -75,13 +76,13 @@ type Record struct {
 }
 
 // New returns the record of an instance that is alive or leaving. md is the parsed form of raw.
-func New(addr netip.AddrPort, raw []byte, md codec.Metadata, hosts *Hosts) *Record {
+func New(addr netip.AddrPort, raw []byte, md wirefmt.Metadata, hosts *Hosts) *Record {
 	r := &Record{Metadata: md, Key: Key(md.Name, md.Instance), Addr: addr, FirstAddr: addr, Raw: raw, Status: Alive, Since: time.Now(), Verified: new(atomic.Value), hosts: hosts}
 	if md.At.IsValid() {
 		r.Addr = netip.AddrPortFrom(md.At, addr.Port())
 	}
-	if codec.IsRecord(raw) {
-		signed, _ := codec.ParseRecord(raw)
+	if wirefmt.IsRecord(raw) {
+		signed, _ := wirefmt.ParseRecord(raw)
 		r.Stamp, r.Seal = signed.Stamp, signed.Seal
 	}
 	if r.Cookie = md.Tags[CookieTag]; r.Cookie != "" {

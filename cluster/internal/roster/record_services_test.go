@@ -7,21 +7,21 @@ import (
 	"strings"
 	"testing"
 
-	"pgregory.net/rapid"
-
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/internal/testutil/property"
+	"pgregory.net/rapid"
 )
 
-func servicesOf(revision uint64, services ...codec.Service) Services {
+func servicesOf(revision uint64, services ...wirefmt.Service) Services {
 	set, _ := Services{}.With(revision, services...)
 	return set
 }
 
 // filterOf returns a filter in which the names of these tests do not collide.
-func filterOf(names ...string) codec.ServiceFilter {
-	md := codec.Metadata{Name: "a", Instance: 1}
+func filterOf(names ...string) wirefmt.ServiceFilter {
+	md := wirefmt.Metadata{Name: "a", Instance: 1}
 	md.SetStates(names, 512)
 	return md.States
 }
@@ -63,7 +63,7 @@ var anyNode = rapid.Custom(func(t *rapid.T) instance {
 
 func (in instance) record(t *rapid.T) *Record {
 	addr := netip.MustParseAddrPort("10.0.0.1:7946")
-	md := codec.Metadata{Name: "a", Instance: 1, Services: in.inMetadata, Revision: 1, Filter: filterOf(in.inFilter...)}
+	md := wirefmt.Metadata{Name: "a", Instance: 1, Services: in.inMetadata, Revision: 1, Filter: filterOf(in.inFilter...)}
 	if in.hasMoved {
 		md.At = netip.MustParseAddr("10.0.0.2")
 	}
@@ -73,14 +73,14 @@ func (in instance) record(t *rapid.T) *Record {
 	var raw []byte
 	if in.isSigned {
 		var err error
-		if raw, err = (&codec.Record{Addr: addr, Stamp: 1, Metadata: []byte("metadata"), Seal: []byte("seal")}).Append(nil); err != nil {
+		if raw, err = (&wirefmt.Record{Addr: addr, Stamp: 1, Metadata: []byte("metadata"), Seal: []byte("seal")}).Append(nil); err != nil {
 			t.Fatal(err)
 		}
 	}
 	r := New(addr, raw, md, in.hosts)
 	r.Fetched = servicesOf(1)
 	for name, endpoint := range in.fetched {
-		r.Fetched, _ = r.Fetched.With(1, codec.Service{Name: name, Endpoint: endpoint})
+		r.Fetched, _ = r.Fetched.With(1, wirefmt.Service{Name: name, Endpoint: endpoint})
 	}
 	return r
 }

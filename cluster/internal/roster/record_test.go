@@ -8,11 +8,10 @@ import (
 	"testing"
 	"time"
 
-	"pgregory.net/rapid"
-
 	"github.com/parley-mesh/parley/cluster/internal/wire"
-	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/internal/testutil/property"
+	"pgregory.net/rapid"
 )
 
 // anyRecord is a record of one instance, with random local knowledge.
@@ -111,7 +110,7 @@ func TestInstancesRankByEpochAndThenByNumber(t *testing.T) {
 
 func TestHostsOfMetadataServicesAreCheckedOnce(t *testing.T) {
 	hosts := &Hosts{Any: true}
-	md := codec.Metadata{Name: "a", Services: map[string]string{"far": "tcp://10.9.8.7:1"}}
+	md := wirefmt.Metadata{Name: "a", Services: map[string]string{"far": "tcp://10.9.8.7:1"}}
 	r := New(netip.MustParseAddrPort("10.0.0.1:7946"), nil, md, hosts)
 	hosts.Any = false // a second check would fail
 	if names := slices.Collect(r.ServiceNames); len(names) != 1 || r.Offer("far") == "" {

@@ -2,8 +2,8 @@ package roster
 
 import (
 	"github.com/google/btree"
-
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 )
 
 // Services is an immutable set of the services that do not fit a node's metadata. The zero value is empty.
@@ -11,15 +11,15 @@ import (
 // Each version shares most of its tree with the previous one, so queued events can hold many versions cheaply.
 type Services struct {
 	Revision uint64 // the number of changes that the owner has made
-	Bytes    int    // as counted by codec.ServiceSize
-	tree     *btree.BTreeG[codec.Service]
+	Bytes    int    // as counted by wirefmt.ServiceSize
+	tree     *btree.BTreeG[wirefmt.Service]
 }
 
 // With returns the set after the changes. A change without an endpoint removes the service.
 // The error is a *codec.LimitError.
-func (s Services) With(revision uint64, changes ...codec.Service) (Services, error) {
+func (s Services) With(revision uint64, changes ...wirefmt.Service) (Services, error) {
 	if s.Revision = revision; s.tree == nil {
-		s.tree = btree.NewG(16, func(a, b codec.Service) bool { return a.Name < b.Name })
+		s.tree = btree.NewG(16, func(a, b wirefmt.Service) bool { return a.Name < b.Name })
 	} else {
 		s.tree = new(*s.tree).Clone() // clone a copy, because Clone writes to its receiver
 	}
@@ -27,17 +27,17 @@ func (s Services) With(revision uint64, changes ...codec.Service) (Services, err
 		apply := s.tree.Delete
 		if c.Endpoint != "" {
 			apply = s.tree.ReplaceOrInsert
-			s.Bytes += codec.ServiceSize(c.Name, c.Endpoint)
+			s.Bytes += wirefmt.ServiceSize(c.Name, c.Endpoint)
 		}
 		if old, ok := apply(c); ok {
-			s.Bytes -= codec.ServiceSize(old.Name, old.Endpoint)
+			s.Bytes -= wirefmt.ServiceSize(old.Name, old.Endpoint)
 		}
 	}
 	switch {
-	case s.Len() > codec.MaxServices:
-		return s, &codec.LimitError{What: "set of services", Unit: "services", Size: s.Len(), Limit: codec.MaxServices}
-	case s.Bytes > codec.MaxServiceSet:
-		return s, &codec.LimitError{What: "set of services", Size: s.Bytes, Limit: codec.MaxServiceSet}
+	case s.Len() > wirefmt.MaxServices:
+		return s, &codec.LimitError{What: "set of services", Unit: "services", Size: s.Len(), Limit: wirefmt.MaxServices}
+	case s.Bytes > wirefmt.MaxServiceSet:
+		return s, &codec.LimitError{What: "set of services", Size: s.Bytes, Limit: wirefmt.MaxServiceSet}
 	}
 	return s, nil
 }
@@ -53,11 +53,11 @@ func (s Services) Get(name string) string {
 	if s.tree == nil {
 		return ""
 	}
-	service, _ := s.tree.Get(codec.Service{Name: name})
+	service, _ := s.tree.Get(wirefmt.Service{Name: name})
 	return service.Endpoint
 }
 
-func (s Services) All(yield func(codec.Service) bool) {
+func (s Services) All(yield func(wirefmt.Service) bool) {
 	if s.tree != nil {
 		s.tree.Ascend(yield)
 	}

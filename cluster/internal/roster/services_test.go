@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/internal/testutil/fuzzing"
 )
 
@@ -20,9 +21,9 @@ func TestServices(t *testing.T) {
 	for range 200 {
 		from := max(0, len(sets)-1-r.IntN(3))
 		model := maps.Clone(models[from])
-		var changes []codec.Service
+		var changes []wirefmt.Service
 		for range r.IntN(40) {
-			c := codec.Service{Name: fmt.Sprint("s", r.IntN(400)), Endpoint: []string{"", ":1", "tcp://127.0.0.1:1"}[r.IntN(3)]}
+			c := wirefmt.Service{Name: fmt.Sprint("s", r.IntN(400)), Endpoint: []string{"", ":1", "tcp://127.0.0.1:1"}[r.IntN(3)]}
 			if changes, model[c.Name] = append(changes, c), c.Endpoint; c.Endpoint == "" {
 				delete(model, c.Name)
 			}
@@ -34,10 +35,10 @@ func TestServices(t *testing.T) {
 		sets, models = append(sets, set), append(models, model)
 	}
 	for i, set := range sets {
-		var want []codec.Service
+		var want []wirefmt.Service
 		size := 0
 		for _, name := range slices.Sorted(maps.Keys(models[i])) {
-			want, size = append(want, codec.Service{Name: name, Endpoint: models[i][name]}), size+codec.ServiceSize(name, set.Get(name))
+			want, size = append(want, wirefmt.Service{Name: name, Endpoint: models[i][name]}), size+wirefmt.ServiceSize(name, set.Get(name))
 		}
 		if !slices.Equal(slices.Collect(set.All), want) || set.Len() != len(want) || set.Bytes != size || set.Get("s") != "" {
 			t.Fatalf("version %d has %d services of %d bytes, want %d of %d", i, set.Len(), set.Bytes, len(want), size)
@@ -47,19 +48,19 @@ func TestServices(t *testing.T) {
 
 func TestChangeCopiesLittle(t *testing.T) {
 	var set Services
-	for i := range codec.MaxServices {
-		set, _ = set.With(1, codec.Service{Name: fmt.Sprint("s", i), Endpoint: ":1"})
+	for i := range wirefmt.MaxServices {
+		set, _ = set.With(1, wirefmt.Service{Name: fmt.Sprint("s", i), Endpoint: ":1"})
 	}
-	fuzzing.AllocsWithin(t, 8<<10, func() { _, _ = set.With(2, codec.Service{Name: "s500", Endpoint: ":2"}) })
+	fuzzing.AllocsWithin(t, 8<<10, func() { _, _ = set.With(2, wirefmt.Service{Name: "s500", Endpoint: ":2"}) })
 }
 
 func TestSetMayReachItsLimitsButNotExceedThem(t *testing.T) {
-	service := codec.Service{Name: "last", Endpoint: ":1"}
-	var many []codec.Service
-	for i := range codec.MaxServices {
-		many = append(many, codec.Service{Name: fmt.Sprint("s", i), Endpoint: ":1"})
+	service := wirefmt.Service{Name: "last", Endpoint: ":1"}
+	var many []wirefmt.Service
+	for i := range wirefmt.MaxServices {
+		many = append(many, wirefmt.Service{Name: fmt.Sprint("s", i), Endpoint: ":1"})
 	}
-	spare := codec.MaxServiceSet - codec.ServiceSize(service.Name, service.Endpoint)
+	spare := wirefmt.MaxServiceSet - wirefmt.ServiceSize(service.Name, service.Endpoint)
 	for excess := range 2 {
 		for what, set := range map[string]Services{"services": servicesOf(1, many[1-excess:]...), "bytes": {Bytes: spare + excess}} {
 			if _, err := set.With(2, service); errors.As(err, new(*codec.LimitError)) != (excess > 0) {

@@ -7,10 +7,9 @@ import (
 	"testing"
 	"time"
 
-	"pgregory.net/rapid"
-
-	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/internal/testutil/property"
+	"pgregory.net/rapid"
 )
 
 // instanceNames holds the name of each instance, numbered from 1. Instance 1 is this node's own.
@@ -38,7 +37,7 @@ func (m *tableMachine) put(t *rapid.T) {
 		m.puts++
 		r.Since = time.Now().Add(m.puts - rapid.SampledFrom([]time.Duration{0, time.Minute, time.Hour}).Draw(t, "age"))
 		if rapid.Bool().Draw(t, "hasServices") {
-			r.Fetched = servicesOf(1, codec.Service{Name: "x", Endpoint: ":1"}, codec.Service{Name: "y", Endpoint: ":2"})
+			r.Fetched = servicesOf(1, wirefmt.Service{Name: "x", Endpoint: ":1"}, wirefmt.Service{Name: "y", Endpoint: ":2"})
 		}
 		wantBefore := m.model.current(r.Name)
 		m.model.put(r)

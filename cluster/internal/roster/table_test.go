@@ -7,11 +7,12 @@ import (
 	"testing"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 )
 
 func testRecord(name string, instance, epoch uint64, status Status) *Record {
 	addr := netip.AddrPortFrom(netip.AddrFrom4([4]byte{10, 0, 0, byte(instance)}), 7946)
-	r := New(addr, nil, codec.Metadata{Name: name, Instance: instance, Epoch: epoch}, nil)
+	r := New(addr, nil, wirefmt.Metadata{Name: name, Instance: instance, Epoch: epoch}, nil)
 	r.Status = status
 	return r
 }

@@ -14,8 +14,8 @@ import (
 
 	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/cluster/internal/wire"
-	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 )
 
 const (
@@ -27,7 +27,7 @@ const (
 
 // Fetcher keeps fetched services up to date. It runs one goroutine for each node whose services are outdated.
 type Fetcher struct {
-	Send func(ctx context.Context, owner *roster.Record, q codec.ServiceQuery) // sends q after filling in the sender
+	Send func(ctx context.Context, owner *roster.Record, q wirefmt.ServiceQuery) // sends q after filling in the sender
 	// Store stores an answer, and must cause a call of Update. The answer is nil if the query timed out.
 	Store   func(owner *roster.Record, a *Answer) error
 	Spawn   func(func()) bool
@@ -46,7 +46,7 @@ type fetch struct {
 	cancel context.CancelFunc
 }
 
-// Answer is an encoded codec.ServiceAnswer and, with certificates, its seal.
+// Answer is an encoded wirefmt.ServiceAnswer and, with certificates, its seal.
 type Answer struct{ Seal, Body []byte }
 
 // Update gives the Fetcher the current record r of the named node, or nil if there is none. If wanted is true and the
@@ -92,7 +92,7 @@ func (f *Fetcher) run(ctx context.Context, name string, delay time.Duration) {
 		if owner == nil {
 			return
 		}
-		q := codec.ServiceQuery{Token: wire.RandomID(), Owner: owner.Instance, Since: owner.Fetched.Revision, Stream: err != nil}
+		q := wirefmt.ServiceQuery{Token: wire.RandomID(), Owner: owner.Instance, Since: owner.Fetched.Revision, Stream: err != nil}
 		if err != nil && a != nil {
 			q.Since = 0 // the changes could not be applied, so request the whole set
 		}
@@ -126,7 +126,7 @@ func (f *Fetcher) ownerIfBehind(ctx context.Context, name string) *roster.Record
 	return nil
 }
 
-func (f *Fetcher) query(ctx context.Context, owner *roster.Record, q codec.ServiceQuery) *Answer {
+func (f *Fetcher) query(ctx context.Context, owner *roster.Record, q wirefmt.ServiceQuery) *Answer {
 	select {
 	case f.slots <- struct{}{}:
 		defer func() { <-f.slots }()
@@ -162,8 +162,8 @@ func (f *Fetcher) Deliver(token uint64, seal, body []byte) bool {
 }
 
 // Apply validates the answer against the record for which the query was made. It returns the new set and the changes.
-func (raw *Answer) Apply(owner *roster.Record) (set roster.Services, changes []codec.Service, err error) {
-	a, err := codec.ParseServiceAnswer(raw.Body)
+func (raw *Answer) Apply(owner *roster.Record) (set roster.Services, changes []wirefmt.Service, err error) {
+	a, err := wirefmt.ParseServiceAnswer(raw.Body)
 	switch {
 	case err != nil:
 		return set, nil, err

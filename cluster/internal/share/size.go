@@ -15,8 +15,12 @@ func (sh *Shared) checkCapacity(more int) error {
 	if estimate+more <= MaxState {
 		return nil
 	}
-	if size := sh.takeSize(); size+more > MaxState {
-		return &codec.LimitError{What: "state with this change", Size: size + more, Limit: MaxState}
+	return checkFits(sh.takeSize() + more)
+}
+
+func checkFits(size int) error {
+	if size > MaxState {
+		return &codec.LimitError{What: "state with this change", Size: size, Limit: MaxState}
 	}
 	return nil
 }

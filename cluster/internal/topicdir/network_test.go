@@ -13,14 +13,13 @@ import (
 	"testing/synctest"
 	"time"
 
-	"pgregory.net/rapid"
-
 	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/cluster/internal/wire"
-	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/internal/testutil/property"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/internal/wiring"
+	"pgregory.net/rapid"
 )
 
 func TestMain(m *testing.M) { os.Exit(testwait.Main(m)) }
@@ -74,13 +73,13 @@ const (
 const instanceID = 1
 
 func newRecord(name string, r role) *roster.Record {
-	return recordOf(codec.Metadata{
+	return recordOf(wirefmt.Metadata{
 		Name: name, Instance: instanceID, Epoch: 1,
 		Home: r == home, Leaf: r == leaf || r == leafObserver, Observer: r == observer || r == leafObserver,
 	})
 }
 
-func recordOf(md codec.Metadata) *roster.Record {
+func recordOf(md wirefmt.Metadata) *roster.Record {
 	return roster.New(netip.MustParseAddrPort("192.0.2.1:7946"), nil, md, new(roster.Hosts))
 }
 

@@ -26,7 +26,7 @@ func ParseLinkHello(body []byte) (LinkHello, error) {
 // CallPart is a request or a reply, or a part of one. It is encoded as ID (8), Tag (4) and Body.
 type CallPart struct {
 	ID   uint64
-	Tag  uint32 // in a request, the timeout in milliseconds or 0; in a reply, the codec.Status
+	Tag  uint32 // in a request, the timeout in milliseconds or 0; in a reply, the wirefmt.Status
 	Body []byte // in a reply that reports an error, its text
 }
 

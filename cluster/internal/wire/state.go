@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 )
 
 // These constants limit a State.
@@ -85,7 +86,7 @@ func ParseState(b []byte) (*State, error) {
 	r := reader{b: b}
 	version := r.number(1)
 	if version != statePlain && version != stateSigned {
-		return nil, &codec.VersionError{What: "state", Version: version}
+		return nil, &wirefmt.VersionError{What: "state", Version: version}
 	}
 	s := &State{Signed: version == stateSigned, From: r.instance()}
 	count := r.number(2)

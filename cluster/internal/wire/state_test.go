@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/internal/testutil/fuzzing"
 )
 
@@ -31,7 +32,7 @@ func TestPeerState(t *testing.T) {
 			t.Errorf("trailing byte: got %v, want errState", err)
 		}
 	}
-	var version *codec.VersionError
+	var version *wirefmt.VersionError
 	if _, err := ParseState([]byte{3}); !errors.As(err, &version) {
 		t.Errorf("unknown version: got %v, want a VersionError", err)
 	}

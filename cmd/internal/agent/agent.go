@@ -216,7 +216,7 @@ func (a *Agent) Info(ctx context.Context) (api.Info, error) {
 		notReady = err.Error()
 	}
 	notJoined := ""
-	if err, ok := errors.AsType[*wiring.NotJoinedError](a.tracker().CheckJoined()); ok {
+	if err, ok := errors.AsType[*wiring.NotJoinedError](friend.Of(a.Cluster).CheckJoined()); ok {
 		notJoined = err.Reason()
 	}
 	return api.Info{
@@ -229,7 +229,7 @@ func (a *Agent) Info(ctx context.Context) (api.Info, error) {
 		Listeners: a.hub.Size(), Topics: a.hub.Topics(), Print: a.cfg.Print.String(), Seeds: a.seeds(),
 		NotReady: notReady != "", NotReadyReason: notReady, Handlers: configured, Attached: attached, Ports: a.tunnels.List(), Reload: a.lastReload(),
 		HTTP: http, Monitor: a.ports.monitor.URL(), DataDir: a.dataDir(), Outbox: a.outboxInfo(), Maps: a.maps.Describe(), Stats: stats,
-		EventHandlers: a.eventHandlers.describe(), OutboxAt: friend.Of(a.parts.Status).OutboxAt(),
-		Replication: friend.Of(a.parts.Status).Replication(), NotJoined: notJoined,
+		EventHandlers: a.eventHandlers.describe(), OutboxAt: friend.Of(a.parts).Status().OutboxAt(),
+		Replication: friend.Of(a.parts).Status().Replication(), NotJoined: notJoined,
 	}, nil
 }

@@ -9,6 +9,7 @@ import (
 	"github.com/parley-mesh/parley/broadcast"
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -19,7 +20,7 @@ func (n *Node) broadcast(ctx context.Context, d api.Delivery) (api.Receipt, erro
 		if err := n.Cast.BestEffort(d.Topic, d.Body); err != nil {
 			return api.Receipt{}, fault(ctx, senderOf(n.Cluster), "broadcast", d.SendOptions, err)
 		}
-		if n.tracker().IsCutOff() {
+		if friend.Of(n.Cluster).IsCutOff() {
 			return api.Receipt{}, nil // a leaf without a home reaches no nodes, because only homes forward gossip
 		}
 		return api.Receipt{Members: n.countOthers(ctx)}, nil

@@ -19,7 +19,7 @@ var _ server.Backend = backend{}
 func newBackend(a *Agent) backend {
 	return backend{
 		Agent:       a,
-		Substituter: a.Router().(underlay.Substituter), // package cluster asserts this at compile time
+		Substituter: friend.Of(a.Cluster).Router(),
 		memory:      session.NewMemory(friend.Of(a.Mail).Budget()),
 	}
 }

@@ -10,8 +10,9 @@ import (
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/cmd/internal/doctor"
 	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/friend"
+	"github.com/parley-mesh/parley/internal/monitor/status"
 	"github.com/parley-mesh/parley/internal/text/display"
-	"github.com/parley-mesh/parley/status"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -86,10 +87,10 @@ func (n *Node) RoundTrip(ctx context.Context, between api.Pair) (status.Link, er
 		return status.Link{}, err
 	}
 	q := status.Query{Peer: to}
-	answer, err := n.parts.Status.Ask(ctx, from, q)
+	answer, err := friend.Of(n.parts).Status().Ask(ctx, from, q)
 	if errors.Is(err, status.ErrUnsupported) { // ask the other end, which measures the same round trip
 		from, q.Peer = to, from
-		answer, err = n.parts.Status.Ask(ctx, from, q)
+		answer, err = friend.Of(n.parts).Status().Ask(ctx, from, q)
 	}
 	switch {
 	case errors.Is(err, status.ErrUnsupported):

@@ -18,6 +18,7 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/net/underlay"
+	"github.com/parley-mesh/parley/internal/protocol/valid"
 	"github.com/parley-mesh/parley/internal/text/display"
 )
 
@@ -107,7 +108,7 @@ func (a *Agent) release(service string, l *lease) {
 
 func (a *Agent) Providers(ctx context.Context, service string) iter.Seq2[api.Providers, error] {
 	return func(yield func(api.Providers, error) bool) {
-		if err := codec.ValidService(service); err != nil {
+		if err := valid.Service(service); err != nil {
 			yield(api.Providers{}, api.NewFault(api.CodeUsage, "", err.Error(), err))
 			return
 		}

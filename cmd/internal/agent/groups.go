@@ -12,6 +12,7 @@ import (
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/monitor/backlog"
 	"github.com/parley-mesh/parley/internal/text/display"
 	"github.com/parley-mesh/parley/internal/wiring"
@@ -33,7 +34,7 @@ func (n *Node) Groups(ctx context.Context, group string) ([]api.GroupMember, err
 			return nil, err
 		}
 	}
-	gap := n.tracker().AwaitTracked(ctx, group)
+	gap := friend.Of(n.Cluster).AwaitTracked(ctx, group)
 	unknown := n.fetchMembership(ctx, group)
 	groups := n.Cluster.Groups()
 	if group != "" {
@@ -78,7 +79,7 @@ func (n *Node) Groups(ctx context.Context, group string) ([]api.GroupMember, err
 	for _, node := range unknown {
 		all = append(all, api.GroupMember{Group: cmp.Or(group, "?"), Node: node, Error: "it has not sent its services yet, so its groups are unknown"})
 	}
-	if errors.Is(gap, wiring.ErrPartialView) || n.tracker().IsCutOff() {
+	if errors.Is(gap, wiring.ErrPartialView) || friend.Of(n.Cluster).IsCutOff() {
 		all = append(all, api.GroupMember{Group: cmp.Or(group, "?"), Node: "*", Error: wiring.ErrPartialView.Error() + ": " + wiring.WhyPartial(gap)})
 	}
 	return all, nil

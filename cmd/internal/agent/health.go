@@ -7,6 +7,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/text/display"
 )
 
@@ -50,7 +51,7 @@ func (a *Agent) checkState(handlers bool) error {
 		return errors.New("the agent is draining its outbox in order to leave the cluster")
 	}
 	if id := a.Cluster.Identity(); id != nil {
-		if err := checkValidity(id.Name(), id.Certificate(), a.parts.Status.Trust(), time.Now()); err != nil {
+		if err := checkValidity(id.Name(), id.Certificate(), friend.Of(a.parts).Status().Trust(), time.Now()); err != nil {
 			return err
 		}
 	}

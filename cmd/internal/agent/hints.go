@@ -13,6 +13,7 @@ import (
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/messaging/pattern"
 	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/pubsub"
@@ -48,7 +49,7 @@ func (n *Node) findNearby(ctx context.Context, miss api.Miss) (near api.Nearby) 
 	}
 	receivers := []string{miss.Node}
 	switch {
-	case codec.IsGroup(miss.Node):
+	case protocol.IsGroup(miss.Node):
 		receivers, _ = n.Cluster.GroupMembers(miss.Node)
 	case miss.Node == "": // a broadcast
 		receivers = n.sample(unicast.ServiceRep)
@@ -63,7 +64,7 @@ func (n *Node) findNearby(ctx context.Context, miss api.Miss) (near api.Nearby) 
 	if slices.ContainsFunc(topics, func(p string) bool { return pattern.Match(p, miss.Topic) }) {
 		return near // the topic is correct, and the error already explains the listener's problem
 	}
-	if codec.IsGroup(miss.Node) {
+	if protocol.IsGroup(miss.Node) {
 		near.Topics = topics
 	}
 	if miss.Topic != api.DefaultTopic {
@@ -83,7 +84,7 @@ func (n *Node) sample(service string, preferred ...string) []string {
 	if !n.Cluster.IsObserver() {
 		add(n.Cluster.Name())
 	}
-	offers := n.Cluster.Recipients(service)
+	offers := friend.Of(n.Cluster).Recipients(service)
 	// In a large fleet, skip the leaves. Querying an arbitrary few would cost them traffic and rarely help.
 	if len(offers) > maxNearbyNodes {
 		maps.DeleteFunc(offers, func(node string, _ bool) bool { return n.Cluster.IsLeaf(node) })
@@ -178,7 +179,7 @@ func (n *Node) queryTopics(ctx context.Context, node string, body []byte) []byte
 	if state := n.routes.get(r); state.instance == peer.Instance && time.Now().Before(state.until) {
 		return nil
 	}
-	reply, err := n.Mail.RequestReserved(ctx, node, topicsQueryTopic, body)
+	reply, err := friend.Of(n.Mail).RequestReserved(ctx, node, topicsQueryTopic, body)
 	if errors.Is(err, unicast.ErrNoListener) {
 		n.routes.set(r, routeState{instance: peer.Instance, until: time.Now().Add(unsupportedQueryTTL)})
 	}
@@ -195,9 +196,9 @@ func (a *Agent) answerTopicsQuery(ctx context.Context, _ string, body []byte) (r
 	var patterns []string
 	for _, p := range a.hub.Served(group) {
 		switch {
-		case pattern.Match(p, topic) && a.Mail.Allows(ctx, kind, topic):
+		case pattern.Match(p, topic) && friend.Of(a.Mail).Allows(ctx, kind, topic):
 			return []byte(topic + "\x00"), nil
-		case a.Mail.Allows(ctx, kind, p):
+		case friend.Of(a.Mail).Allows(ctx, kind, p):
 			patterns = append(patterns, p)
 		}
 	}

@@ -5,6 +5,7 @@ import (
 
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/friend"
 )
 
 func (a *Agent) HasIdentity() bool { return a.cfg.Cluster.Security != nil }
@@ -23,7 +24,7 @@ func (a *Agent) identity() *api.Identity {
 	}
 	out := &api.Identity{
 		Dir: dir, Serial: serial(id), From: cert.NotBefore, Until: cert.NotAfter, Keys: a.cfg.Cluster.Security.Keys.IDs(),
-		Trust: (*api.Trust)(a.parts.Status.Trust()),
+		Trust: (*api.Trust)(friend.Of(a.parts).Status().Trust()),
 	}
 	if r := a.Cluster.Stats().Refusal; r.Node != "" {
 		out.Refusal = &api.Refusal{Node: r.Node, Time: r.Time, Reason: r.Reason, Remedy: r.Remedy}

@@ -7,14 +7,15 @@ import (
 	"strings"
 
 	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/internal/auth/rekey"
 	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/text/display"
-	"github.com/parley-mesh/parley/rekey"
 	"github.com/parley-mesh/parley/unicast"
 )
 
 func (a *Agent) Keys(ctx context.Context, change api.KeyChange) (r api.KeyReport, err error) {
-	if a.parts.Keys == nil {
+	if friend.Of(a.parts).Keys() == nil {
 		return r, api.NewFault(api.CodeUsage, "", `changing gossip keys at run time requires identities, because the keys are sent between nodes; create identities with "parley ca"`, nil)
 	}
 	release, err := a.trackAll(ctx)
@@ -22,7 +23,7 @@ func (a *Agent) Keys(ctx context.Context, change api.KeyChange) (r api.KeyReport
 	if err != nil {
 		return r, err
 	}
-	if change.Do != api.KeysList && a.tracker().IsCutOff() { // refuse, because nodes that this leaf cannot look up would miss the change
+	if change.Do != api.KeysList && friend.Of(a.Cluster).IsCutOff() { // refuse, because nodes that this leaf cannot look up would miss the change
 		return r, api.Explain(api.CodeNodeFailed, "", "keys "+change.Do+" failed: "+whyCutOff, adviseCutOff(), nil)
 	}
 	if err := a.CheckJoined(); err != nil && change.Do != api.KeysList {
@@ -31,15 +32,15 @@ func (a *Agent) Keys(ctx context.Context, change api.KeyChange) (r api.KeyReport
 	var nodes rekey.Report
 	switch change.Do {
 	case api.KeysList:
-		nodes = a.parts.Keys.List(ctx)
+		nodes = friend.Of(a.parts).Keys().List(ctx)
 	case api.KeysAdd:
-		r.ID, nodes, err = a.parts.Keys.Add(ctx, nil)
+		r.ID, nodes, err = friend.Of(a.parts).Keys().Add(ctx, nil)
 	case api.KeysUse:
-		nodes, err = a.parts.Keys.Use(ctx, change.ID)
+		nodes, err = friend.Of(a.parts).Keys().Use(ctx, change.ID)
 	case api.KeysRemove:
-		nodes, err = a.parts.Keys.Remove(ctx, change.ID)
+		nodes, err = friend.Of(a.parts).Keys().Remove(ctx, change.ID)
 	case api.KeysRotate:
-		r.ID, nodes, err = a.parts.Keys.Rotate(ctx)
+		r.ID, nodes, err = friend.Of(a.parts).Keys().Rotate(ctx)
 	default:
 		return r, api.NewFault(api.CodeUsage, "", "the key operations are list, add, use, remove and rotate, not "+display.Word(change.Do), nil)
 	}

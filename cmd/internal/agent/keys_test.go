@@ -4,8 +4,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/parley-mesh/parley/internal/auth/rekey"
 	"github.com/parley-mesh/parley/internal/control/api"
-	"github.com/parley-mesh/parley/rekey"
 	"github.com/parley-mesh/parley/unicast"
 )
 

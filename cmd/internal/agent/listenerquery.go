@@ -15,6 +15,7 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/protocol"
+	"github.com/parley-mesh/parley/internal/protocol/valid"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -47,7 +48,7 @@ func queryBody(kind, topic, group string) []byte {
 func parseQuery(body []byte) (kind, topic, group string, ok bool) {
 	kind, topic, ok = strings.Cut(string(body), " ")
 	topic, group, hasGroup := strings.Cut(topic, "\x00")
-	return kind, topic, group, ok && codec.ValidTopic(topic) == nil && (!hasGroup || codec.ValidGroup(group) == nil)
+	return kind, topic, group, ok && codec.ValidTopic(topic) == nil && (!hasGroup || valid.Group(group) == nil)
 }
 
 const (
@@ -62,7 +63,7 @@ const (
 // answerQuery answers a listener query. It reveals only topics that the policy allows the peer to use.
 func (a *Agent) answerQuery(ctx context.Context, from string, body []byte) ([]byte, error) {
 	kind, topic, group, ok := parseQuery(body)
-	if !ok || !a.Mail.Allows(ctx, kind, topic) {
+	if !ok || !friend.Of(a.Mail).Allows(ctx, kind, topic) {
 		return nil, nil
 	}
 	missing := a.hub.Check(kind, group, topic)
@@ -70,12 +71,12 @@ func (a *Agent) answerQuery(ctx context.Context, from string, body []byte) ([]by
 		return []byte("yes"), nil
 	}
 	if kind == api.KindPush || kind == api.KindOutbox { // count the miss here, because the mailbox will not see these messages under their topic
-		a.parts.Status.NoListener(from, topic)
+		friend.Of(a.parts).Status().NoListener(from, topic)
 	}
 	var reply strings.Builder
 	reply.WriteString("no")
 	for _, near := range missing.Near {
-		if a.Mail.Allows(ctx, kind, near) {
+		if friend.Of(a.Mail).Allows(ctx, kind, near) {
 			reply.WriteString("\x00" + near)
 		}
 	}
@@ -147,7 +148,7 @@ func (n *Node) queryListener(ctx context.Context, kind string, to api.SendOption
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	begun := time.Now()
-	reply, err := n.Mail.RequestReserved(ctx, to.Node, queryTopic, queryBody(kind, to.Topic, ""))
+	reply, err := friend.Of(n.Mail).RequestReserved(ctx, to.Node, queryTopic, queryBody(kind, to.Topic, ""))
 	if missing := parseQueryReply(to.Topic, reply); missing != nil {
 		if state.listened {
 			missing.Near = nil // not a typo: the peer has restarted and forgotten the topic

@@ -9,7 +9,7 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/agent/mapset"
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/friend"
-	"github.com/parley-mesh/parley/status"
+	"github.com/parley-mesh/parley/internal/monitor/status"
 )
 
 func (a *Agent) Maps() *mapset.Set { return a.maps }

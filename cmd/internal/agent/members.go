@@ -10,7 +10,6 @@ import (
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/friend"
-	"github.com/parley-mesh/parley/internal/net/underlay"
 	"github.com/parley-mesh/parley/internal/text/display"
 	"github.com/parley-mesh/parley/unicast"
 )
@@ -44,7 +43,7 @@ func (n *Node) knownMembers() []api.Member {
 		members[i] = n.member(m)
 		members[i].Away = away[m.Name] && m.Status == cluster.Failed
 		members[i].Route = display.RouteTo(friend.Of(n.Cluster).Router(), m.Name)
-		if members[i].Self && n.tracker().IsCutOff() {
+		if members[i].Self && friend.Of(n.Cluster).IsCutOff() {
 			// Show this node as a leaf without homes, from which clients infer that the list is partial.
 			members[i].Leaf, members[i].Homes = true, nil
 		}
@@ -61,7 +60,7 @@ func (n *Node) event(e cluster.Event) api.Event {
 }
 
 func (n *Node) awayLeaves() map[string]bool {
-	return underlay.InspectorOf(friend.Of(n.Cluster).Router()).Away()
+	return friend.Of(n.Cluster).Router().Away()
 }
 
 // fetchServices refreshes the services of a node, a group or, if target is empty, all members. It uses at most half

@@ -10,14 +10,13 @@ import (
 	"strings"
 
 	"github.com/parley-mesh/parley/cmd/internal/agent/server"
+	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/monitor/meter"
+	"github.com/parley-mesh/parley/internal/monitor/statstable"
+	"github.com/parley-mesh/parley/metrics"
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/collectors"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
-
-	"github.com/parley-mesh/parley/internal/control/api"
-	"github.com/parley-mesh/parley/internal/monitor/statstable"
-	"github.com/parley-mesh/parley/metrics"
-	"github.com/parley-mesh/parley/status"
 )
 
 // maxScrapes limits the concurrent requests to each metrics path. Further ones get status 503.
@@ -121,7 +120,7 @@ func goCollector() prometheus.Collector {
 	})
 }
 
-func (a *Agent) limits() (all []status.Limit) {
+func (a *Agent) limits() (all []meter.Limit) {
 	if a.gateway != nil {
 		all = a.gateway.Usage()
 	}

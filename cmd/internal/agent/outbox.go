@@ -44,7 +44,7 @@ func (a *Agent) boxStats(stats map[string]any) {
 	if a.parts.Outbox != nil {
 		stats["outbox"] = storeStats(a.parts.Outbox.Stats())
 	}
-	for _, box := range friend.Of(a.parts.Status).Outboxes() {
+	for _, box := range friend.Of(a.parts).Status().Outboxes() {
 		if box != a.parts.Outbox {
 			stats["shared_outbox"] = storeStats(box.Stats())
 		}
@@ -77,7 +77,7 @@ func (a *Agent) outboxInfo() *api.OutboxInfo {
 	}
 	s := a.parts.Outbox.Stats()
 	if a.hosted != nil {
-		s = friend.Of(a.parts.Status).OutboxStats()
+		s = friend.Of(a.parts).Status().OutboxStats()
 	}
 	limit := preset.OutboxBytes * uint64(len(a.outboxes()))
 	return &api.OutboxInfo{

@@ -9,9 +9,9 @@ import (
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/cmd/internal/agent/hub"
 	"github.com/parley-mesh/parley/cmd/internal/replicated/sharedoutbox"
-	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/friend"
+	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/internal/text/display"
 	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/unicast"
@@ -20,7 +20,7 @@ import (
 // OutboxPut stores a message. A topic without a listener usually causes only a warning, because the worker may be
 // restarting or not deployed yet.
 func (a *Agent) OutboxPut(ctx context.Context, to api.SendOptions, body []byte, extra wiring.PutOptions) (api.Stored, error) {
-	isGroup, store := codec.IsGroup(to.Node), a.localOutbox
+	isGroup, store := protocol.IsGroup(to.Node), a.localOutbox
 	if isGroup && a.sharedOutbox != nil && !a.repeatsLocalJob(to, extra) {
 		store = a.sharedOutbox
 	}
@@ -86,7 +86,7 @@ func (a *Agent) describeStored(id string, to api.SendOptions, missing *hub.NoLis
 
 func describeWait(to api.SendOptions) string {
 	switch {
-	case codec.IsGroup(to.Node):
+	case protocol.IsGroup(to.Node):
 		return fmt.Sprintf(": this message waits until a member of %s has one", display.Word(to.Node))
 	case time.Until(to.Start()) > 0:
 		return fmt.Sprintf(": once it is due, this message and later ones for %s wait until there is one", display.Word(to.Node))
@@ -95,7 +95,7 @@ func describeWait(to api.SendOptions) string {
 }
 
 func (a *Agent) checkReceiver(name string) error {
-	if !codec.IsGroup(name) {
+	if !protocol.IsGroup(name) {
 		_, err := a.Cluster.Lookup(name, unicast.ServiceRep)
 		return err
 	}

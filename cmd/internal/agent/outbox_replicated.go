@@ -3,7 +3,6 @@ package agent
 import (
 	"context"
 	"errors"
-	"iter"
 	"slices"
 	"strings"
 	"time"
@@ -11,7 +10,6 @@ import (
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/cmd/internal/replicated/replica"
 	"github.com/parley-mesh/parley/cmd/internal/replicated/sharedoutbox"
-	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/auth/access"
 	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/storage/memkv"
@@ -31,7 +29,7 @@ func electionTimeout(profile cluster.Profile) time.Duration {
 // those of any other agent.
 func (a *Agent) startReplica(servers []string) (err error) {
 	host := &sharedoutbox.ReplicatedHost{
-		Transport: sharedoutbox.TransportOf(a.Mail),
+		Transport: friend.Of(a.Mail),
 		Policy:    serverPolicy{access.Receiver{Identity: a.Cluster.Identity()}, servers},
 	}
 	a.replica, err = replica.Start(replica.Config{
@@ -73,7 +71,8 @@ func (a *Agent) leadOutbox(host *sharedoutbox.ReplicatedHost, journal wiring.Jou
 func (a *Agent) exportHostedOutbox() (contents *memkv.Map, err error) {
 	cfg := a.sharedOutboxConfig()
 	friend.Of(&cfg).MayDisableStore = false
-	box, err := outbox.Open(SharedOutboxDir(a.dataDir()), a.Mail, noReceivers(a.Cluster.Name()), cfg)
+	friend.Of(&cfg).NoDelivery = true
+	box, err := outbox.Open(SharedOutboxDir(a.dataDir()), a.Mail, a.Cluster, cfg)
 	if err != nil {
 		return nil, err
 	}
@@ -81,16 +80,6 @@ func (a *Agent) exportHostedOutbox() (contents *memkv.Map, err error) {
 		contents, err = friend.Of(box).Export()
 	}
 	return contents, errors.Join(err, box.Close())
-}
-
-// noReceivers is an outbox.Directory that lists no nodes, so that the outbox delivers nothing. Its value is this
-// node's name.
-type noReceivers string
-
-func (n noReceivers) Name() string { return string(n) }
-
-func (noReceivers) Providers(context.Context, string) iter.Seq[map[string]codec.Endpoint] {
-	return func(func(map[string]codec.Endpoint) bool) {}
 }
 
 // serverPolicy gives every server access to all jobs, so that a server's rights do not depend on whether it is the

@@ -9,7 +9,6 @@ import (
 	"slices"
 
 	"github.com/parley-mesh/parley/cmd/internal/replicated/sharedoutbox"
-	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/internal/text/display"
@@ -55,7 +54,7 @@ func (a *Agent) OutboxRetry(ctx context.Context, id string) (string, error) {
 
 func (a *Agent) outboxOf(text string, parse func(string) (outbox.ID, error)) (sharedoutbox.Store, error) {
 	id, err := parse(text)
-	isShared := protocol.IsSharedJob(id.Seq) && codec.IsGroup(id.Node)
+	isShared := protocol.IsSharedJob(id.Seq) && protocol.IsGroup(id.Node)
 	switch {
 	case isShared && a.sharedOutbox != nil:
 		return a.sharedOutbox, nil
@@ -77,7 +76,7 @@ func (a *Agent) outboxesFor(receiver string) (stores []sharedoutbox.Store, err e
 	if a.localOutbox != nil {
 		stores = append(stores, a.localOutbox)
 	}
-	if a.sharedOutbox != nil && (receiver == "" || codec.IsGroup(receiver)) {
+	if a.sharedOutbox != nil && (receiver == "" || protocol.IsGroup(receiver)) {
 		stores = append(stores, a.sharedOutbox)
 	}
 	if len(stores) == 0 {

@@ -76,7 +76,7 @@ func (a *Agent) openOutboxes() (err error) {
 	if len(servers) == 1 && isListed {
 		return a.hostOutbox()
 	}
-	if a.outboxClient, err = sharedoutbox.NewClient(a.ctx, servers, sharedoutbox.TransportOf(a.Mail), a.log); err != nil {
+	if a.outboxClient, err = sharedoutbox.NewClient(a.ctx, servers, friend.Of(a.Mail), a.log); err != nil {
 		return err
 	}
 	a.sharedOutbox = a.outboxClient
@@ -110,7 +110,7 @@ func (a *Agent) hostOutbox() error {
 		return &parley.StartError{Part: parley.PartOutbox, Err: err}
 	}
 	h := &hostedOutbox{sharedEngine: sharedEngine{diskOutbox{a, box}}}
-	if h.host, err = sharedoutbox.Serve(h, sharedoutbox.TransportOf(a.Mail), access.Receiver{Identity: a.Cluster.Identity()}); err != nil {
+	if h.host, err = sharedoutbox.Serve(h, friend.Of(a.Mail), access.Receiver{Identity: a.Cluster.Identity()}); err != nil {
 		_ = box.Close()
 		return err
 	}

@@ -6,20 +6,20 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/monitor/failing"
-	"github.com/parley-mesh/parley/status"
+	"github.com/parley-mesh/parley/internal/monitor/status"
 )
 
 func (a *Agent) feedReports() {
-	a.parts.Status.SetListening(a.listensTo)
-	friend.Of(a.parts.Status).SetAgentGroups(a.cfg.Groups)
-	a.parts.Status.SetHandlers(func() (all []status.Handler) {
+	friend.Of(a.parts).Status().SetListening(a.listensTo)
+	friend.Of(a.parts).Status().SetAgentGroups(a.cfg.Groups)
+	friend.Of(a.parts).Status().SetHandlers(func() (all []status.Handler) {
 		for _, h := range a.handlerStates() {
 			all = append(all, reportedHandler(h))
 		}
 		return append(all, a.eventHandlers.failing()...)
 	})
-	friend.Of(a.parts.Status).SetMaps(a.reportedMaps)
-	a.parts.Status.SetReload(func() status.Reload {
+	friend.Of(a.parts).Status().SetMaps(a.reportedMaps)
+	friend.Of(a.parts).Status().SetReload(func() status.Reload {
 		last := a.lastReload()
 		if last == nil {
 			return status.Reload{}

@@ -10,10 +10,11 @@ import (
 
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/auth/pki"
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/control/api"
-	"github.com/parley-mesh/parley/status"
+	"github.com/parley-mesh/parley/internal/friend"
+	"github.com/parley-mesh/parley/internal/monitor/status"
 )
 
 // Revocations publishes the signed revocation list in p. If p has none, it returns the cluster's current lists.
@@ -44,7 +45,7 @@ func (n *Node) Revocations(ctx context.Context, p api.Publication) (r api.Public
 		asking.Go(func() { failed = n.failedBeforeJoin(ctx) })
 	}
 	results, err := n.Cluster.PublishRevocations(ctx, []byte(p.Signed))
-	if errors.Is(err, identity.ErrNotSigned) {
+	if errors.Is(err, pki.ErrNotSigned) {
 		return r, api.NewFault(api.CodeRefused, "", n.Cluster.Name()+" does not trust this CA; specify the cluster's CA with --ca", err)
 	}
 	if err != nil {
@@ -78,7 +79,7 @@ func (n *Node) failedBeforeJoin(ctx context.Context) (names []string) {
 	members := slices.DeleteFunc(n.Cluster.Members(), func(m cluster.Member) bool { return m.Status != cluster.Alive || m.Observer })
 	slices.SortFunc(members, func(a, b cluster.Member) int { return cmp.Compare(a.Epoch, b.Epoch) })
 	for _, m := range members[:min(len(members), 3)] {
-		answer, err := n.parts.Status.Ask(ctx, m.Name, status.Query{})
+		answer, err := friend.Of(n.parts).Status().Ask(ctx, m.Name, status.Query{})
 		if err != nil {
 			continue
 		}

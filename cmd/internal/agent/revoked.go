@@ -50,8 +50,8 @@ func (a *Agent) watchRevoked() {
 	wasRevoked := false
 	var warned time.Time
 	var checked time.Time
-	for changed := a.Cluster.GroupsChanged(); a.awaitRevokedCheck(changed, checked); {
-		changed = a.Cluster.GroupsChanged()
+	for changed := friend.Of(a.Cluster).GroupsChanged(); a.awaitRevokedCheck(changed, checked); {
+		changed = friend.Of(a.Cluster).GroupsChanged()
 		checked = time.Now()
 
 		why := a.whyRevoked()

@@ -136,9 +136,9 @@ func (a *Agent) openNode() (err error) {
 	a.maps = mapset.New(a.Cluster, friend.Of(a.Mail).Budget(), a.log)
 	a.feedReports()
 	err = errors.Join(
-		a.Mail.Reserve(queryTopic, a.answerQuery),
-		a.Mail.Reserve(groupQueryTopic, a.answerQuery),
-		a.Mail.Reserve(topicsQueryTopic, a.answerTopicsQuery),
+		friend.Of(a.Mail).Reserve(queryTopic, a.answerQuery),
+		friend.Of(a.Mail).Reserve(groupQueryTopic, a.answerQuery),
+		friend.Of(a.Mail).Reserve(topicsQueryTopic, a.answerTopicsQuery),
 		a.maps.Add(a.cfg.Maps),
 	)
 	if err == nil {

@@ -62,7 +62,7 @@ func (n *Node) addSubscribersPolicies(ctx context.Context, topic string, all []a
 		asking.Go(func() {
 			defer func() { <-slots }()
 			// An agent's reply to the listener query is empty if its policy rejects the kind and topic.
-			reply, err := n.Mail.RequestReserved(ctx, node, queryTopic, queryBody(api.KindPublish, topic, ""))
+			reply, err := friend.Of(n.Mail).RequestReserved(ctx, node, queryTopic, queryBody(api.KindPublish, topic, ""))
 			for _, i := range own {
 				if err != nil {
 					all[i].Policy = api.PolicyUnknown

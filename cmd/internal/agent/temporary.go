@@ -201,7 +201,7 @@ func (c *Temporary) flushPublished(ctx context.Context, topic string, dropped ui
 func (c *Temporary) Members(ctx context.Context) ([]api.Member, error) {
 	c.awaitTarget(ctx, "*")
 	members, err := c.Node.Members(ctx)
-	if notJoined := c.tracker().CheckJoined(); notJoined != nil && len(members) == 1 {
+	if notJoined := friend.Of(c.Cluster).CheckJoined(); notJoined != nil && len(members) == 1 {
 		return nil, notJoinedFault(notJoined)
 	}
 	return members, err

@@ -7,6 +7,7 @@ import (
 
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/wiring"
 )
 
@@ -16,13 +17,11 @@ import (
 // peekTimeout limits a lookup whose result only improves the output.
 const peekTimeout = time.Second
 
-func (n *Node) tracker() wiring.LeafTracker { return wiring.LeafTrackerOf(n.Cluster) }
-
 // trackAll makes the member list include all nodes until release is called. The caller must call release even after an
-// error. On a leaf without a home the list stays partial, which is not an error; see wiring.LeafTracker.IsCutOff.
+// error. On a leaf without a home the list stays partial, which is not an error.
 func (n *Node) trackAll(ctx context.Context) (release func(), err error) {
-	release = n.tracker().Track("")
-	err = n.tracker().AwaitTracked(ctx, "")
+	release = friend.Of(n.Cluster).Track("")
+	err = friend.Of(n.Cluster).AwaitTracked(ctx, "")
 	switch {
 	case err == nil, errors.Is(err, wiring.ErrPartialView):
 		return release, nil
@@ -42,7 +41,7 @@ func explainFleetFetch(self string) (why string, next api.Advice) {
 // subsequent lookup reports.
 func (n *Node) awaitTarget(ctx context.Context, target string) {
 	if target != "" {
-		_ = n.tracker().AwaitTracked(ctx, target)
+		_ = friend.Of(n.Cluster).AwaitTracked(ctx, target)
 	}
 }
 
@@ -58,7 +57,7 @@ func (n *Node) countNodes(ctx context.Context) api.MemberCounts {
 	listed := api.MemberCounts{Alive: stats.Alive, Left: stats.Left, Failed: stats.Failed, Away: min(len(n.awayLeaves()), stats.Failed)}
 	ctx, cancel := context.WithTimeout(ctx, peekTimeout)
 	defer cancel()
-	all, ok := n.tracker().CountAtHome(ctx)
+	all, ok := friend.Of(n.Cluster).CountAtHome(ctx)
 	if !ok {
 		return listed
 	}

@@ -10,17 +10,18 @@ import (
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/cmd/internal/agent/mapset"
 	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/auth/pki"
 	"github.com/parley-mesh/parley/internal/control/api"
 )
 
 func startLeafWithoutAHome(t *testing.T) *Agent {
 	t.Helper()
-	authority, err := identity.NewAuthority("test", identity.AuthorityConfig{})
+	authority, err := pki.NewAuthority("test", pki.AuthorityConfig{})
 	if err != nil {
 		t.Fatal(err)
 	}
 	dir := filepath.Join(t.TempDir(), "identity")
-	_, issueErr := authority.Issue(dir, "agent", identity.Leaf{})
+	_, issueErr := authority.Issue(dir, "agent", pki.Leaf{})
 	id, loadErr := identity.Load(dir)
 	keys, keysErr := cluster.NewKeyring(make([]byte, 32))
 	if err := errors.Join(issueErr, loadErr, keysErr); err != nil {

@@ -14,6 +14,7 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/net/sockerr"
 	"github.com/parley-mesh/parley/internal/net/underlay"
+	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/internal/text/display"
 	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/netconn"
@@ -41,7 +42,7 @@ func (n *Node) dialPort(ctx context.Context, to api.PortTarget) (tunnel.End, err
 func explainDial(ctx context.Context, own sender, to api.PortTarget, err error) *api.Fault {
 	// For a group, keep the original text, which lists the reason for each member.
 	ofNode := func(why string) string {
-		if codec.IsGroup(to.Node) {
+		if protocol.IsGroup(to.Node) {
 			return err.Error()
 		}
 		return why
@@ -50,7 +51,7 @@ func explainDial(ctx context.Context, own sender, to api.PortTarget, err error) 
 	c := failedCall{own, "connect", target, err}
 	reserved, isReserved := errors.AsType[*wiring.ReservedListenerError](err)
 	switch {
-	case isReserved && codec.IsGroup(to.Node): // use a retryable code, because a member that may offer the port can still appear
+	case isReserved && protocol.IsGroup(to.Node): // use a retryable code, because a member that may offer the port can still appear
 		return c.because(api.CodeEmptyGroup, "no member may offer that port: "+reserved.Error(), own.adviseOffer(reserved))
 	case isReserved:
 		return c.because(api.CodeRefused, reserved.Error(), own.adviseOffer(reserved))

@@ -19,6 +19,7 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/control/socket"
 	"github.com/parley-mesh/parley/internal/monitor/replication"
+	"github.com/parley-mesh/parley/internal/protocol/valid"
 	"github.com/parley-mesh/parley/outbox"
 	"github.com/parley-mesh/parley/unicast"
 )
@@ -230,7 +231,7 @@ func cleanName(host string) string {
 		}
 		return '-'
 	}, host), "-_.")
-	return name[:min(len(name), codec.MaxName)]
+	return name[:min(len(name), valid.MaxName)]
 }
 
 func rereadConfig(c *command.Invocation) (s agent.Settings, err error) {

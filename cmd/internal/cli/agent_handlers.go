@@ -10,8 +10,8 @@ import (
 
 	"github.com/parley-mesh/parley/cmd/internal/cli/command"
 	"github.com/parley-mesh/parley/cmd/internal/handler/runner"
-	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/protocol/valid"
 	"github.com/parley-mesh/parley/pubsub"
 )
 
@@ -88,7 +88,7 @@ func parseGroups(names []string) (groups []string, err error) {
 		if strings.Contains(name, "=") {
 			return nil, fmt.Errorf(`group %s is a tag group, which consists of the nodes with that tag; see "parley help tags"`, quote(name))
 		}
-		if err := codec.ValidGroup("@" + name); err != nil {
+		if err := valid.Group("@" + name); err != nil {
 			return nil, fmt.Errorf("group: %w", err)
 		}
 		groups = append(groups, "@"+name)

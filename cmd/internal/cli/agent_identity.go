@@ -23,6 +23,7 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/cli/command"
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/auth/charter"
+	"github.com/parley-mesh/parley/internal/auth/pki"
 	"github.com/parley-mesh/parley/internal/auth/trust"
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/control/socket"
@@ -66,7 +67,7 @@ func (o *agentOptions) takeInvitation(c *command.Invocation) (err error) {
 	switch {
 	case !errors.Is(err, fs.ErrNotExist):
 		return err
-	case hasFile(o.givenIdentity(), identity.FileCertificate):
+	case hasFile(o.givenIdentity(), pki.FileCertificate):
 		return nil // the invitation file was deleted after use
 	}
 	if hint := o.storedIdentityHint(); hint != "" {
@@ -208,7 +209,7 @@ func retryWhileSeedsBusy(ctx context.Context, open func(context.Context) (member
 }
 
 func (o *agentOptions) lacksIdentity() bool {
-	_, err := os.Stat(filepath.Join(o.Identity, identity.FileCertificate))
+	_, err := os.Stat(filepath.Join(o.Identity, pki.FileCertificate))
 	return o.canCreateIdentity() && errors.Is(err, fs.ErrNotExist)
 }
 
@@ -232,7 +233,7 @@ func isInvited(dir string) bool {
 // certificateIn returns the certificate of the identity in dir, or nil. Errors are reported later, when the identity
 // is loaded.
 func certificateIn(dir string) *x509.Certificate {
-	text, _ := readIdentityFile(filepath.Join(dir, identity.FileCertificate))
+	text, _ := readIdentityFile(filepath.Join(dir, pki.FileCertificate))
 	block, _ := pem.Decode(bytes.TrimPrefix(text, []byte("\ufeff")))
 	if block == nil {
 		return nil

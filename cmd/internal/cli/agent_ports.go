@@ -10,8 +10,8 @@ import (
 
 	"github.com/parley-mesh/parley/cmd/internal/cli/command"
 	"github.com/parley-mesh/parley/cmd/internal/transfer/tunnel"
-	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/protocol/valid"
 )
 
 type portKeys struct {
@@ -79,7 +79,7 @@ func (k *portKeys) spec() (spec tunnel.Spec, err error) {
 
 func offeredPort(name, address string, groups []string) (spec tunnel.Spec, err error) {
 	spec.Name = name
-	if err := codec.ValidListener(name); err != nil {
+	if err := valid.Listener(name); err != nil {
 		return spec, err
 	}
 	if spec.Address, err = parseLocalAddress(address); err != nil {
@@ -96,10 +96,10 @@ func checkPortTarget(to api.PortTarget) error {
 	if to.Timeout <= 0 {
 		return fmt.Errorf("the timeout is %v; it must be positive", to.Timeout)
 	}
-	if err := codec.ValidListener(to.Name); err != nil {
+	if err := valid.Listener(to.Name); err != nil {
 		return fmt.Errorf("%w; specify the name under which %s offers the port", err, to.Node)
 	}
-	return codec.ValidTarget(to.Node)
+	return valid.Target(to.Node)
 }
 
 func parseLocalAddress(text string) (tunnel.Address, error) {

@@ -5,7 +5,7 @@ import (
 
 	"github.com/parley-mesh/parley/cmd/internal/ca/statedir"
 	"github.com/parley-mesh/parley/cmd/internal/cli/command"
-	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/auth/pki"
 	"github.com/parley-mesh/parley/internal/text/display"
 )
 
@@ -35,11 +35,11 @@ func (o *agentOptions) checkNodeIsNew(c *command.Invocation, planned membership)
 // sudo.
 func (o *initOptions) warnOfOtherCA(c *command.Invocation) {
 	dir, err := o.authorityDir(c)
-	if err != nil || dir != statedir.SystemAuthority || hasFile(dir, identity.FileAuthority) {
+	if err != nil || dir != statedir.SystemAuthority || hasFile(dir, pki.FileAuthority) {
 		return
 	}
 	for _, user := range statedir.Users() {
-		if hasFile(user.Authority(), identity.FileAuthority) {
+		if hasFile(user.Authority(), pki.FileAuthority) {
 			c.Notice("warning: this creates a new cluster, separate from the one whose CA is in %s", user.Authority())
 		}
 	}
@@ -48,7 +48,7 @@ func (o *initOptions) warnOfOtherCA(c *command.Invocation) {
 func (o *agentOptions) explainSetupWithoutInvitation() error {
 	const problem = `--setup requires an invitation as --join; create one with "parley ca invite NAME"`
 	nodes := o.candidateNodes()
-	if len(nodes) == 0 || !statedir.HasService() || hasFile(statedir.ServiceIdentity, identity.FileCertificate) {
+	if len(nodes) == 0 || !statedir.HasService() || hasFile(statedir.ServiceIdentity, pki.FileCertificate) {
 		return usage(problem)
 	}
 	if len(nodes) > 1 && o.name == "" {
@@ -71,7 +71,7 @@ func (n storedNode) adviseMove() string {
 		sprintf("rm -r %s", data),
 		sprintf("chown -R %s: %s %s", statedir.ServiceUser, statedir.ServiceIdentity, statedir.ServiceData),
 	}
-	if ca := n.user.Authority(); hasFile(ca, identity.FileAuthority) && !hasFile(statedir.SystemAuthority, identity.FileAuthority) {
+	if ca := n.user.Authority(); hasFile(ca, pki.FileAuthority) && !hasFile(statedir.SystemAuthority, pki.FileAuthority) {
 		commands = append(commands,
 			sprintf("mv -T %s %s", shellWord(ca), statedir.SystemAuthority),
 			sprintf("chown -R root: %s", statedir.SystemAuthority))

@@ -13,7 +13,7 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/ca/statedir"
 	"github.com/parley-mesh/parley/cmd/internal/cli/command"
 	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/auth/pki"
 )
 
 const day = 24 * time.Hour
@@ -81,10 +81,10 @@ const defaultAuthority = "ca"
 const defaultCluster = "parley"
 
 func findAuthority(c *command.Invocation, dir string) string {
-	if dir != defaultAuthority || c.Settings()["ca"].From.Given() || hasFile(dir, identity.FileAuthority) {
+	if dir != defaultAuthority || c.Settings()["ca"].From.Given() || hasFile(dir, pki.FileAuthority) {
 		return dir
 	}
-	if own, err := statedir.Authority(); err == nil && hasFile(own, identity.FileAuthority) {
+	if own, err := statedir.Authority(); err == nil && hasFile(own, pki.FileAuthority) {
 		return own
 	}
 	if _, err := os.ReadDir(statedir.SystemAuthority); errors.Is(err, fs.ErrPermission) {
@@ -104,19 +104,19 @@ type certificateOptions struct {
 }
 
 func (o *certificateOptions) keyTypeFlag(f *command.Flags) {
-	f.String(&o.keyType, "key-type", "`KIND` of private key: ed25519 or p256").Default(string(identity.Ed25519)).Choices(keyTypes...).Source(&o.keyTypeFrom)
+	f.String(&o.keyType, "key-type", "`KIND` of private key: ed25519 or p256").Default(string(pki.Ed25519)).Choices(keyTypes...).Source(&o.keyTypeFrom)
 }
 
-var keyTypes = []string{string(identity.Ed25519), string(identity.P256)}
+var keyTypes = []string{string(pki.Ed25519), string(pki.P256)}
 
-func (o *certificateOptions) read() (kind identity.KeyType, lifetime time.Duration, err error) {
+func (o *certificateOptions) read() (kind pki.KeyType, lifetime time.Duration, err error) {
 	if o.days < 1 || o.days > 36500 {
 		return "", 0, usage("--days is %d; use 1 to 36500", o.days)
 	}
 	if !slices.Contains(keyTypes, o.keyType) {
 		return "", 0, usage("--key-type is %s; use ed25519 or p256", quote(o.keyType))
 	}
-	return identity.KeyType(o.keyType), time.Duration(o.days) * day, nil
+	return pki.KeyType(o.keyType), time.Duration(o.days) * day, nil
 }
 
 type caInitOptions struct {
@@ -129,7 +129,7 @@ func (o *caInitOptions) Flags(f *command.Flags) {
 	f.Cluster(&o.cluster, "`NAME` of the cluster (default: parley)")
 	f.String(&o.dir, "dir", "`DIRECTORY` of the new CA").Alias("d", "ca").Default(defaultAuthority)
 	o.keyTypeFlag(f)
-	f.Int(&o.days, "days", "validity of the CA certificate in `DAYS`").Default(int(identity.AuthorityLifetime / day))
+	f.Int(&o.days, "days", "validity of the CA certificate in `DAYS`").Default(int(pki.AuthorityLifetime / day))
 }
 
 func (o *caInitOptions) Run(_ context.Context, c *command.Invocation) error {
@@ -137,7 +137,7 @@ func (o *caInitOptions) Run(_ context.Context, c *command.Invocation) error {
 	if err != nil {
 		return err
 	}
-	made, err := makeAuthority(o.dir, o.cluster, identity.AuthorityConfig{Key: kind, Lifetime: lifetime})
+	made, err := makeAuthority(o.dir, o.cluster, pki.AuthorityConfig{Key: kind, Lifetime: lifetime})
 	if errors.Is(err, fs.ErrExist) {
 		return usage(`%s already contains a CA, which was not replaced; use it with "parley ca issue --ca %s NAME", or create another one with --dir`, o.dir, o.dir)
 	}
@@ -158,13 +158,13 @@ func caFlag(dir string) string {
 
 // makeAuthority creates a CA and the first gossip key in dir. If dir has a CA from an external PKI, only the gossip
 // key is created. The error is fs.ErrExist if dir already has a gossip key.
-func makeAuthority(dir, cluster string, cfg identity.AuthorityConfig) (*identity.Authority, error) {
-	keys := filepath.Join(dir, identity.FileGossipKeys)
+func makeAuthority(dir, cluster string, cfg pki.AuthorityConfig) (*pki.Authority, error) {
+	keys := filepath.Join(dir, pki.FileGossipKeys)
 	if _, err := os.Lstat(keys); err == nil {
 		return nil, &fs.PathError{Op: "create", Path: keys, Err: fs.ErrExist}
 	}
-	var a *identity.Authority
-	_, err := os.Lstat(filepath.Join(dir, identity.FileAuthority))
+	var a *pki.Authority
+	_, err := os.Lstat(filepath.Join(dir, pki.FileAuthority))
 	if err == nil {
 		if a, err = openAuthority(dir, cluster); err != nil {
 			return nil, err
@@ -173,7 +173,7 @@ func makeAuthority(dir, cluster string, cfg identity.AuthorityConfig) (*identity
 		if cluster == "" {
 			cluster = defaultCluster
 		}
-		if a, err = identity.NewAuthority(cluster, cfg); err != nil {
+		if a, err = pki.NewAuthority(cluster, cfg); err != nil {
 			return nil, usage("--cluster: %v", err)
 		}
 		if err := saveAuthority(a, dir); err != nil {
@@ -188,15 +188,15 @@ func makeAuthority(dir, cluster string, cfg identity.AuthorityConfig) (*identity
 
 // saveAuthority writes a new CA to dir. It removes partial files on failure, because they would make every retry
 // fail.
-func saveAuthority(a *identity.Authority, dir string) error {
-	isNew := isAbsent(dir, identity.FileAuthorityKey) && isAbsent(dir, identity.FileAuthority)
+func saveAuthority(a *pki.Authority, dir string) error {
+	isNew := isAbsent(dir, pki.FileAuthorityKey) && isAbsent(dir, pki.FileAuthority)
 	err := a.Save(dir)
 	if err == nil {
 		err = issued.Begin(dir)
 	}
 	if err != nil && isNew && !errors.Is(err, fs.ErrExist) { // ErrExist means that a concurrent command created the files
-		_ = os.Remove(filepath.Join(dir, identity.FileAuthority))
-		_ = os.Remove(filepath.Join(dir, identity.FileAuthorityKey))
+		_ = os.Remove(filepath.Join(dir, pki.FileAuthority))
+		_ = os.Remove(filepath.Join(dir, pki.FileAuthorityKey))
 	}
 	return err
 }
@@ -213,11 +213,11 @@ func noAuthority(dir string) string {
 	return "no CA found in " + dir + "; run this command on the machine that has the CA, or specify its directory or a backup with --ca"
 }
 
-func openAuthority(dir, cluster string) (*identity.Authority, error) {
-	a, err := identity.OpenAuthority(dir, cluster)
+func openAuthority(dir, cluster string) (*pki.Authority, error) {
+	a, err := pki.OpenAuthority(dir, cluster)
 	switch {
-	case errors.Is(err, fs.ErrNotExist) && hasFile(dir, identity.FileAuthority):
-		return nil, usage("%s does not contain the CA's key, %s; restore it from a backup, or specify the right directory with --ca", dir, identity.FileAuthorityKey)
+	case errors.Is(err, fs.ErrNotExist) && hasFile(dir, pki.FileAuthority):
+		return nil, usage("%s does not contain the CA's key, %s; restore it from a backup, or specify the right directory with --ca", dir, pki.FileAuthorityKey)
 	case errors.Is(err, fs.ErrNotExist):
 		return nil, usage(`%s. To create a new cluster, run "parley init" or "parley ca init --dir %s"`, noAuthority(dir), dir)
 	case errors.Is(err, fs.ErrPermission):

@@ -15,8 +15,8 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/ca/authority"
 	"github.com/parley-mesh/parley/cmd/internal/ca/issued"
 	"github.com/parley-mesh/parley/cmd/internal/cli/command"
-	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/auth/charter"
+	"github.com/parley-mesh/parley/internal/auth/pki"
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/storage/fsutil"
 )
@@ -50,7 +50,7 @@ func (o *editorOptions) dialWithCredential(ctx context.Context, c *command.Invoc
 		return nil, nil, err
 	}
 	// The node has loaded its key. Delete the file now, in case the command is killed.
-	_ = os.Remove(filepath.Join(options.Identity, identity.FileKey))
+	_ = os.Remove(filepath.Join(options.Identity, pki.FileKey))
 	return node, func() {
 		leaveQuietly(ctx, node)
 		remove()
@@ -91,17 +91,17 @@ func (o *editorOptions) withCredential(withCharter bool) (options clusterOptions
 	return options, remove, nil
 }
 
-func (o *editorOptions) writeCredential(signer *identity.Authority, dir string, withCharter bool) error {
-	files := []string{identity.FileAuthority, identity.FileGossipKeys, identity.FileRevoked}
+func (o *editorOptions) writeCredential(signer *pki.Authority, dir string, withCharter bool) error {
+	files := []string{pki.FileAuthority, pki.FileGossipKeys, pki.FileRevoked}
 	if withCharter {
 		files = append(files, charter.FileSigned)
 	}
 	for _, name := range files {
 		content, err := fsutil.ReadRegular(filepath.Join(o.ca, name), charter.MaxBundle)
 		switch path := filepath.Join(dir, name); {
-		case errors.Is(err, fs.ErrNotExist) && name == identity.FileGossipKeys:
+		case errors.Is(err, fs.ErrNotExist) && name == pki.FileGossipKeys:
 			err = writeKey(path) // the node fetches the cluster's key, but needs one to start
-		case errors.Is(err, fs.ErrNotExist) && name == identity.FileRevoked:
+		case errors.Is(err, fs.ErrNotExist) && name == pki.FileRevoked:
 			err = nil
 		case err == nil:
 			err = os.WriteFile(path, content, 0o600)
@@ -111,7 +111,7 @@ func (o *editorOptions) writeCredential(signer *identity.Authority, dir string, 
 		}
 	}
 	name := issued.CredentialPrefix + strings.ToLower(rand.Text()[:12])
-	_, err := signer.Issue(dir, name, identity.Leaf{Lifetime: credentialLifetime + min(o.timeout, credentialLifetime)})
+	_, err := signer.Issue(dir, name, pki.Leaf{Lifetime: credentialLifetime + min(o.timeout, credentialLifetime)})
 	return err
 }
 

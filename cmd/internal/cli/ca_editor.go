@@ -11,7 +11,7 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/agent/admin"
 	"github.com/parley-mesh/parley/cmd/internal/ca/authority"
 	"github.com/parley-mesh/parley/cmd/internal/cli/command"
-	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/auth/pki"
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/control/socket"
 	"github.com/parley-mesh/parley/internal/text/display"
@@ -78,7 +78,7 @@ func openEditor(ctx context.Context, c *command.Invocation, dir, cluster string)
 }
 
 // newEditor creates a CA in dir, unless an earlier attempt already did, and opens it.
-func newEditor(ctx context.Context, c *command.Invocation, dir, cluster string, cfg identity.AuthorityConfig) (*authority.Editor, error) {
+func newEditor(ctx context.Context, c *command.Invocation, dir, cluster string, cfg pki.AuthorityConfig) (*authority.Editor, error) {
 	if _, err := makeAuthority(dir, cluster, cfg); err != nil && !errors.Is(err, fs.ErrExist) {
 		return nil, err
 	}

@@ -9,8 +9,8 @@ import (
 	"path/filepath"
 
 	"github.com/parley-mesh/parley/cmd/internal/cli/command"
-	"github.com/parley-mesh/parley/identity"
-	"github.com/parley-mesh/parley/internal/friend"
+	"github.com/parley-mesh/parley/internal/auth/pki"
+	"github.com/parley-mesh/parley/internal/auth/policy"
 	"github.com/parley-mesh/parley/internal/storage/fsutil"
 )
 
@@ -20,7 +20,7 @@ func copyClusterFiles(c *command.Invocation, ca, dir string) error {
 	for _, f := range []struct {
 		name string
 		mode fs.FileMode
-	}{{identity.FileGossipKeys, 0o600}, {identity.FileRevoked, 0o644}, {identity.FilePolicy, 0o644}} {
+	}{{pki.FileGossipKeys, 0o600}, {pki.FileRevoked, 0o644}, {pki.FilePolicy, 0o644}} {
 		from, to := filepath.Join(ca, f.name), filepath.Join(dir, f.name)
 		b, err := readIdentityFile(from)
 		if errors.Is(err, fs.ErrNotExist) {
@@ -34,10 +34,10 @@ func copyClusterFiles(c *command.Invocation, ca, dir string) error {
 		case errors.Is(err, fs.ErrNotExist):
 		case err != nil:
 			return err
-		case f.name == identity.FileRevoked && len(own) > 0: // an empty file counts as damaged, and merging would hide that
+		case f.name == pki.FileRevoked && len(own) > 0: // an empty file counts as damaged, and merging would hide that
 			b = withRevoked(own, b)
 		default:
-			if f.name == identity.FilePolicy && !bytes.Equal(own, b) {
+			if f.name == pki.FilePolicy && !bytes.Equal(own, b) {
 				c.Notice("kept %s, which differs from %s; to replace it, run: cp %[2]s %[1]s", to, from)
 			}
 			continue
@@ -51,12 +51,12 @@ func copyClusterFiles(c *command.Invocation, ca, dir string) error {
 
 // checkFirstPolicy checks the CA's policy file if it is known to be new, because the CA has not issued any identity.
 func (r *issuing) checkFirstPolicy() error {
-	path := filepath.Join(r.ca, identity.FilePolicy)
+	path := filepath.Join(r.ca, pki.FilePolicy)
 	text, _ := readIdentityFile(path) // copyClusterFiles reports an unreadable file
 	if len(text) == 0 || r.charter != nil || !r.record.Complete || len(r.record.Names()) > 0 {
 		return nil
 	}
-	if err := friend.Of(r.authority).CheckPolicyClaims(text); err != nil {
+	if err := policy.CheckClaims(text); err != nil {
 		return usage("nothing was issued: %s: %v", path, err)
 	}
 	return nil

@@ -17,7 +17,7 @@ import (
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/auth/charter"
-	"github.com/parley-mesh/parley/internal/friend"
+	"github.com/parley-mesh/parley/internal/auth/pki"
 	"github.com/parley-mesh/parley/internal/storage/fsutil"
 )
 
@@ -57,7 +57,7 @@ func (o *caIssueOptions) Flags(f *command.Flags) {
 	f.Cluster(&o.cluster, "`NAME` of the cluster, if ca.crt comes from your own PKI and does not specify one")
 	f.String(&o.out, "out", "`DIRECTORY` in which to create the node directories").Alias("o").Default(".")
 	f.List(&o.tags, "tag", "add a certificate tag, `KEY=VALUE`, which policies can match; repeatable").Source(&o.tagsFrom)
-	f.Int(&o.days, "days", "validity of the certificate in `DAYS`").Default(int(identity.LeafLifetime / day)).Source(&o.daysFrom)
+	f.Int(&o.days, "days", "validity of the certificate in `DAYS`").Default(int(pki.LeafLifetime / day)).Source(&o.daysFrom)
 	o.keyTypeFlag(f)
 	f.Bool(&o.init, "init", "create the CA first if it does not exist")
 }
@@ -72,7 +72,7 @@ func (o *caIssueOptions) Run(_ context.Context, c *command.Invocation) error {
 		return err
 	}
 	if o.init {
-		switch _, err := makeAuthority(o.ca, o.cluster, identity.AuthorityConfig{Key: kind}); {
+		switch _, err := makeAuthority(o.ca, o.cluster, pki.AuthorityConfig{Key: kind}); {
 		case err == nil:
 			c.Notice("created a new CA in %s; keep it on a machine that runs no node", o.ca)
 		case !errors.Is(err, fs.ErrExist):
@@ -99,7 +99,7 @@ func (o *caIssueOptions) Run(_ context.Context, c *command.Invocation) error {
 		}
 	}
 	for _, name := range c.Args {
-		if err := run.issue(name, identity.Leaf{Key: kind, Lifetime: lifetime, Tags: tags}); err != nil {
+		if err := run.issue(name, pki.Leaf{Key: kind, Lifetime: lifetime, Tags: tags}); err != nil {
 			return usage("cannot issue an identity for %s: %v", name, err)
 		}
 	}
@@ -112,7 +112,7 @@ const noTags = "none"
 type issuing struct {
 	*caIssueOptions
 	call      *command.Invocation
-	authority *identity.Authority
+	authority *pki.Authority
 	record    *issued.Record
 	charter   *charter.State // nil if the CA has no charter
 }
@@ -138,7 +138,7 @@ func (r *issuing) check(name string) error {
 	return checkNotRevoked(r.ca, r.dir(name), name, r.record)
 }
 
-func (r *issuing) issue(name string, leaf identity.Leaf) error {
+func (r *issuing) issue(name string, leaf pki.Leaf) error {
 	dir := r.dir(name)
 	if last, found := r.last(name); found {
 		leaf = r.renewal(last, leaf)
@@ -179,7 +179,7 @@ func (r *issuing) hasSigned(cert issued.Certificate) bool {
 }
 
 func (r *issuing) replaced(name string) (cert issued.Certificate, found bool) {
-	text, err := readIdentityFile(filepath.Join(r.dir(name), identity.FileCertificate))
+	text, err := readIdentityFile(filepath.Join(r.dir(name), pki.FileCertificate))
 	block, _ := pem.Decode([]byte(strings.TrimPrefix(string(text), "\ufeff")))
 	if err != nil || block == nil {
 		return cert, false
@@ -205,7 +205,7 @@ func (r *issuing) last(name string) (last issued.Certificate, found bool) {
 	return last, found
 }
 
-func (r *issuing) renewal(last issued.Certificate, leaf identity.Leaf) identity.Leaf {
+func (r *issuing) renewal(last issued.Certificate, leaf pki.Leaf) pki.Leaf {
 	switch had, gets := tagText(last.Tags), tagText(leaf.Tags); {
 	case len(last.Tags) == 0:
 	case !r.tagsFrom.Given():
@@ -222,7 +222,7 @@ func (r *issuing) renewal(last issued.Certificate, leaf identity.Leaf) identity.
 		leaf.Lifetime = lasted
 	}
 	if !r.keyTypeFrom.Given() && last.X509.PublicKeyAlgorithm == x509.ECDSA {
-		leaf.Key = identity.P256
+		leaf.Key = pki.P256
 	}
 	return leaf
 }
@@ -253,7 +253,7 @@ func (r *issuing) readCharter() error {
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
-	editor := charter.NewEditor(friend.Of(r.authority).Signer())
+	editor := charter.NewEditor(r.authority.Signer())
 	if err == nil {
 		err = editor.Merge(signed)
 	}
@@ -290,8 +290,8 @@ func (r *issuing) writeClusterFiles(dir string) error {
 	}
 	// A CA that fetched its charter from the cluster lacks the gossip key. The node gets the real key when it joins,
 	// but needs a placeholder to start.
-	if r.charter.LacksGossipKey() && isAbsent(dir, identity.FileGossipKeys) {
-		if err := writeKey(filepath.Join(dir, identity.FileGossipKeys)); err != nil {
+	if r.charter.LacksGossipKey() && isAbsent(dir, pki.FileGossipKeys) {
+		if err := writeKey(filepath.Join(dir, pki.FileGossipKeys)); err != nil {
 			return err
 		}
 	}

@@ -6,8 +6,8 @@ import (
 
 	"github.com/parley-mesh/parley/cmd/internal/ca/authority"
 	"github.com/parley-mesh/parley/cmd/internal/cli/command"
-	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/auth/charter"
+	"github.com/parley-mesh/parley/internal/auth/pki"
 	"github.com/parley-mesh/parley/internal/text/display"
 )
 
@@ -49,7 +49,7 @@ func (o *caReplaceOptions) Run(ctx context.Context, c *command.Invocation) error
 
 func (o *caReplaceOptions) replace(ctx context.Context, c *command.Invocation, dir string) (outcome authority.Outcome, err error) {
 	err = o.withEditor(ctx, c, func(ctx context.Context, editor *authority.Editor) error {
-		outcome, err = editor.Replace(ctx, func(cluster string, cfg identity.AuthorityConfig) (*authority.Editor, error) {
+		outcome, err = editor.Replace(ctx, func(cluster string, cfg pki.AuthorityConfig) (*authority.Editor, error) {
 			return newEditor(ctx, c, dir, cluster, cfg)
 		})
 		return err

@@ -13,7 +13,7 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/ca/authority"
 	"github.com/parley-mesh/parley/cmd/internal/ca/issued"
 	"github.com/parley-mesh/parley/cmd/internal/cli/command"
-	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/auth/pki"
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/storage/fsutil"
 	"github.com/parley-mesh/parley/internal/text/display"
@@ -74,7 +74,7 @@ func (o *caRevokeOptions) revokeByList(ctx context.Context, c *command.Invocatio
 	if len(c.Args) == 0 && !o.targetSource().Given() {
 		return usage("nothing to revoke; specify a NAME or serial:SERIAL, or use --agent or --join to publish the current list")
 	}
-	if _, err := os.Stat(o.file(identity.FileAuthority)); errors.Is(err, fs.ErrNotExist) {
+	if _, err := os.Stat(o.file(pki.FileAuthority)); errors.Is(err, fs.ErrNotExist) {
 		return usage("%s", noAuthority(o.ca))
 	} else if err != nil {
 		return usage("cannot use the CA: %v", err)
@@ -111,7 +111,7 @@ func (o *caRevokeOptions) revokeByList(ctx context.Context, c *command.Invocatio
 }
 
 func (o *caRevokeOptions) addToList(lines []string) ([]byte, error) {
-	path := o.file(identity.FileRevoked)
+	path := o.file(pki.FileRevoked)
 	text, err := readIdentityFile(path)
 	if len(lines) == 0 && err == nil && len(text) == 0 {
 		return nil, errors.New(path + " is empty, possibly after a failed copy; add a # comment if the list should have no entries")
@@ -126,49 +126,49 @@ func (o *caRevokeOptions) addToList(lines []string) ([]byte, error) {
 // lostEntries returns the entries of the last signed list if the "revoked" file is missing or empty. A new file
 // without them would undo those revocations.
 func (o *caRevokeOptions) lostEntries(c *command.Invocation) []string {
-	path := o.file(identity.FileRevoked)
+	path := o.file(pki.FileRevoked)
 	if text, err := readIdentityFile(path); len(text) > 0 || err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
-	signer, err := identity.OpenAuthority(o.ca, o.Cluster)
+	signer, err := pki.OpenAuthority(o.ca, o.Cluster)
 	if err != nil {
 		return nil // without the CA's key, no list can be signed anyway
 	}
 	lines := signer.Revoked(o.lastSigned())
 	if len(lines) > 0 {
-		c.Notice("%s is missing or empty; restoring %s from %s", path, display.Some(lines), o.file(identity.FilePublished))
+		c.Notice("%s is missing or empty; restoring %s from %s", path, display.Some(lines), o.file(pki.FilePublished))
 	}
 	return lines
 }
 
 // reportLifted prints the revocations that earlier contains and signed lacks. Restoring an old copy of the "revoked"
 // file can undo revocations by accident.
-func (o *caRevokeOptions) reportLifted(c *command.Invocation, signer *identity.Authority, earlier, signed []byte) {
+func (o *caRevokeOptions) reportLifted(c *command.Invocation, signer *pki.Authority, earlier, signed []byte) {
 	kept := signer.Revoked(signed)
 	lifted := slices.DeleteFunc(signer.Revoked(earlier), func(line string) bool {
 		_, found := slices.BinarySearch(kept, line)
 		return found
 	})
 	if len(lifted) > 0 {
-		c.Notice("the list accepts %s again, which is no longer in %s", display.Some(lifted), o.file(identity.FileRevoked))
+		c.Notice("the list accepts %s again, which is no longer in %s", display.Some(lifted), o.file(pki.FileRevoked))
 	}
 }
 
 func (o *caRevokeOptions) lastSigned() []byte {
-	signed, _ := fsutil.ReadRegular(o.file(identity.FilePublished), identity.MaxPublished) // treat an unreadable list as missing
+	signed, _ := fsutil.ReadRegular(o.file(pki.FilePublished), pki.MaxPublished) // treat an unreadable list as missing
 	return signed
 }
 
 // sign adds the lines in more to the CA's revocation list and signs it. The result supersedes both the last signed list
 // and the cluster's.
-func (o *caRevokeOptions) sign(signer *identity.Authority, more []string, ofCluster []byte) ([]byte, error) {
+func (o *caRevokeOptions) sign(signer *pki.Authority, more []string, ofCluster []byte) ([]byte, error) {
 	text, err := o.addToList(more)
 	if err != nil {
 		return nil, usage("%v", err)
 	}
 	signed, err := signer.SignRevoked(text, o.lastSigned(), ofCluster)
 	if err != nil {
-		return nil, usage("cannot sign %s: %v", o.file(identity.FileRevoked), err)
+		return nil, usage("cannot sign %s: %v", o.file(pki.FileRevoked), err)
 	}
 	return signed, nil
 }
@@ -176,25 +176,25 @@ func (o *caRevokeOptions) sign(signer *identity.Authority, more []string, ofClus
 func (o *caRevokeOptions) signForCopying(c *command.Invocation) {
 	c.Notice("no node has the list yet; to publish it, repeat the command with --agent NAME, or with --join HOST:PORT --identity DIRECTORY")
 	o.printCopyAdvice(c)
-	signer, err := identity.OpenAuthority(o.ca, o.Cluster)
+	signer, err := pki.OpenAuthority(o.ca, o.Cluster)
 	if err != nil {
 		return
 	}
 	signed, err := o.sign(signer, nil, nil)
 	if err == nil {
 		o.reportLifted(c, signer, o.lastSigned(), signed)
-		err = fsutil.WriteFile(o.file(identity.FilePublished), 0o644, signed)
+		err = fsutil.WriteFile(o.file(pki.FilePublished), 0o644, signed)
 	}
 	if err != nil {
 		c.Notice("warning: %s", display.Line(err.Error()))
 		return
 	}
-	c.Notice("or copy %s to one node in the same way, and that node distributes it", o.file(identity.FilePublished))
+	c.Notice("or copy %s to one node in the same way, and that node distributes it", o.file(pki.FilePublished))
 }
 
 func (o *caRevokeOptions) printCopyAdvice(c *command.Invocation) {
 	c.Notice("or copy %s to every node's identity directory under a temporary name, then rename it to %s; agents reload it within ten seconds",
-		o.file(identity.FileRevoked), identity.FileRevoked)
+		o.file(pki.FileRevoked), pki.FileRevoked)
 }
 
 var errAdopted = errors.New("another copy of the CA has given the cluster a charter")
@@ -232,28 +232,28 @@ func (o *caRevokeOptions) publish(ctx context.Context, c *command.Invocation) er
 			return err
 		}
 		published = true
-		if err := fsutil.WriteFile(o.file(identity.FilePublished), 0o644, signed); err != nil {
+		if err := fsutil.WriteFile(o.file(pki.FilePublished), 0o644, signed); err != nil {
 			c.Notice("warning: the next run will not be able to detect deleted lines: %v", err)
 		}
 		return o.report(c, report, signer.Revoked(signed))
 	})
 	if err != nil && !published && err != errAdopted {
-		c.Notice("%s contains the entries, but no node has confirmed them; repeat the command", o.file(identity.FileRevoked))
+		c.Notice("%s contains the entries, but no node has confirmed them; repeat the command", o.file(pki.FileRevoked))
 	}
 	return err
 }
 
 // publishedElsewhere returns the entries of the cluster's list that this directory has never had. Another copy of the
 // CA published them, and they must not be dropped silently.
-func (o *caRevokeOptions) publishedElsewhere(c *command.Invocation, signer *identity.Authority, ofCluster []byte) []string {
-	text, _ := readIdentityFile(o.file(identity.FileRevoked)) // sign reports a failure
+func (o *caRevokeOptions) publishedElsewhere(c *command.Invocation, signer *pki.Authority, ofCluster []byte) []string {
+	text, _ := readIdentityFile(o.file(pki.FileRevoked)) // sign reports a failure
 	known := revokedIn(text)
 	for _, line := range signer.Revoked(o.lastSigned()) {
 		known[line] = true
 	}
 	lines := slices.DeleteFunc(signer.Revoked(ofCluster), func(line string) bool { return known[line] })
 	if len(lines) > 0 {
-		c.Notice("the cluster's list also contains %s, now added to %s", display.Some(lines), o.file(identity.FileRevoked))
+		c.Notice("the cluster's list also contains %s, now added to %s", display.Some(lines), o.file(pki.FileRevoked))
 	}
 	return lines
 }
@@ -291,7 +291,7 @@ func (o *caRevokeOptions) report(c *command.Invocation, r api.PublicationReport,
 	for _, subject := range c.Args {
 		name := strings.TrimPrefix(subject, "node:")
 		if !strings.HasPrefix(name, "serial:") && !slices.Contains(members, name) && len(o.record.Of(name)) == 0 {
-			c.Notice("the cluster lists no member %s%s", name, suggest.Hint(name, members, "if that is a typo, delete its line in "+o.file(identity.FileRevoked)))
+			c.Notice("the cluster lists no member %s%s", name, suggest.Hint(name, members, "if that is a typo, delete its line in "+o.file(pki.FileRevoked)))
 		}
 	}
 	if len(lacking) > 0 {

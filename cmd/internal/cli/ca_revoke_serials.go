@@ -10,7 +10,7 @@ import (
 
 	"github.com/parley-mesh/parley/cmd/internal/ca/issued"
 	"github.com/parley-mesh/parley/cmd/internal/cli/command"
-	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/auth/pki"
 	"github.com/parley-mesh/parley/internal/text/suggest"
 )
 
@@ -23,7 +23,7 @@ func revocationLines(c *command.Invocation, ca string, record *issued.Record) (l
 		return nil, usage("nothing was revoked: %v", err)
 	}
 	for _, subject := range c.Args {
-		line, err := identity.RevokedLine(subject)
+		line, err := pki.RevokedLine(subject)
 		if err != nil {
 			return nil, usage(`%v; use NAME, or serial:SERIAL as printed by "parley ca show"`, err)
 		}
@@ -86,7 +86,7 @@ func checkNotRevoked(ca, dir, name string, record *issued.Record) error {
 	if !listed["node:"+name] {
 		return nil
 	}
-	file := filepath.Join(dir, identity.FileRevoked)
+	file := filepath.Join(dir, pki.FileRevoked)
 	if !record.Complete || len(record.Of(name)) == 0 {
 		return usage("%s is revoked in %s; choose another name. %s has an incomplete log of its certificates, so a stolen one would work again without that entry", name, file, ca)
 	}
@@ -102,7 +102,7 @@ func checkNotRevoked(ca, dir, name string, record *issued.Record) error {
 }
 
 func readRevoked(dir string) (map[string]bool, error) {
-	b, err := readIdentityFile(filepath.Join(dir, identity.FileRevoked))
+	b, err := readIdentityFile(filepath.Join(dir, pki.FileRevoked))
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, err
 	}

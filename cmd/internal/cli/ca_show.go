@@ -14,6 +14,7 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/cli/command"
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/auth/charter"
+	"github.com/parley-mesh/parley/internal/auth/pki"
 	"github.com/parley-mesh/parley/internal/auth/trust"
 	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/storage/fsutil"
@@ -125,7 +126,7 @@ func readCertificates(path string) (all []certificate, err error) {
 	}
 	files := []string{path}
 	if info.IsDir() {
-		files = []string{filepath.Join(path, identity.FileCertificate), filepath.Join(path, identity.FileAuthority)}
+		files = []string{filepath.Join(path, pki.FileCertificate), filepath.Join(path, pki.FileAuthority)}
 	}
 	for _, file := range files {
 		b, err := fsutil.Read(file, maxPEMFile)

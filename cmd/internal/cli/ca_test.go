@@ -6,15 +6,15 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/auth/pki"
 )
 
 func TestLostAuthorityKeyAsksForTheBackup(t *testing.T) {
 	dir := t.TempDir()
-	if _, err := makeAuthority(dir, "", identity.AuthorityConfig{}); err != nil {
+	if _, err := makeAuthority(dir, "", pki.AuthorityConfig{}); err != nil {
 		t.Fatal(err)
 	}
-	if err := os.Remove(filepath.Join(dir, identity.FileAuthorityKey)); err != nil {
+	if err := os.Remove(filepath.Join(dir, pki.FileAuthorityKey)); err != nil {
 		t.Fatal(err)
 	}
 	_, err := openAuthority(dir, "")

@@ -10,9 +10,9 @@ import (
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/cmd/internal/agent/admin"
 	"github.com/parley-mesh/parley/cmd/internal/cli/command"
-	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/monitor/backlog"
+	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/internal/text/display"
 )
 
@@ -170,7 +170,7 @@ func serviceText(service, url string) (label, value string) {
 // oneNode resolves target for commands that inspect a single node. A group resolves to the member that answers a
 // ping.
 func oneNode(ctx context.Context, c *command.Invocation, m admin.Cluster, target string) (string, error) {
-	if !codec.IsGroup(target) {
+	if !protocol.IsGroup(target) {
 		return target, nil
 	}
 	pong, err := m.Ping(ctx, api.SendOptions{Node: target})

@@ -13,6 +13,7 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/cli/command"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/wiring"
 )
 
@@ -113,7 +114,7 @@ func partialViewWarning(ctx context.Context, m admin.Cluster, members []api.Memb
 	if !ok {
 		return ""
 	}
-	switch err := wiring.LeafTrackerOf(node.Cluster).AwaitTracked(ctx, "*"); {
+	switch err := friend.Of(node.Cluster).AwaitTracked(ctx, "*"); {
 	case wiring.IsNotJoined(err):
 		return "nodes may be missing, because " + wiring.WhyPartial(err)
 	case errors.Is(err, wiring.ErrPartialView):

@@ -11,8 +11,8 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/cli/command"
 	"github.com/parley-mesh/parley/cmd/internal/cli/terminal"
 	"github.com/parley-mesh/parley/cmd/internal/transfer/files"
-	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/internal/text/display"
 )
 
@@ -98,7 +98,7 @@ func (r *copyRun) printFailure(s *files.Sender, f api.Failure) {
 
 func (r *copyRun) copyOne(ctx context.Context, s *files.Sender) error {
 	line := r.showProgress(s)
-	if codec.IsGroup(r.node) {
+	if protocol.IsGroup(r.node) {
 		return r.copyToGroup(ctx, s, line)
 	}
 	return r.copyToNode(ctx, s, line)

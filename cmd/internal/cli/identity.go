@@ -18,6 +18,7 @@ import (
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/auth/charter"
 	"github.com/parley-mesh/parley/internal/auth/fileerr"
+	"github.com/parley-mesh/parley/internal/auth/pki"
 	"github.com/parley-mesh/parley/internal/auth/secretfile"
 	"github.com/parley-mesh/parley/internal/auth/trust"
 	"github.com/parley-mesh/parley/internal/control/api"
@@ -70,7 +71,7 @@ func checkCredentials(o command.GossipOptions, i *charter.Invitation) error {
 	hasKeyFile := o.KeyFileFrom.Given() && o.KeyFileFrom >= o.IdentityFrom
 	hasKey := o.Key != "" && o.KeyFrom >= o.IdentityFrom
 	if hasKeyFile || hasKey {
-		return usage("--identity cannot be combined with a gossip key; omit the key, because the identity has its keys in %s", filepath.Join(o.Identity, identity.FileGossipKeys))
+		return usage("--identity cannot be combined with a gossip key; omit the key, because the identity has its keys in %s", filepath.Join(o.Identity, pki.FileGossipKeys))
 	}
 	if i != nil && o.Cluster != "" && o.Cluster != i.Cluster {
 		return refused(nil, "--cluster is %s, but the invitation is for %s; omit --cluster", quote(o.Cluster), i.Cluster)
@@ -89,19 +90,19 @@ func identityFault(dir string, err error) error {
 	issue := reissueCommand(dir)
 	next := sprintf(`create a new one with "%s"`, issue)
 	file := fileerr.File(err)
-	_, noCertificate := os.Stat(filepath.Join(dir, identity.FileCertificate))
+	_, noCertificate := os.Stat(filepath.Join(dir, pki.FileCertificate))
 	switch {
 	case errors.Is(err, fs.ErrPermission):
 		next = sprintf("run the agent as the user that owns the files, or change their owner: chown -R USER: %s", dir)
 	case fileerr.HasRemedy(err):
 		return refused(err, "the identity in %s cannot be used: %v", dir, err)
-	case file != identity.FileRevoked && file != identity.FilePolicy && renewsAutomatically(dir):
+	case file != pki.FileRevoked && file != pki.FilePolicy && renewsAutomatically(dir):
 		next = adviseInvited(dir, err)
 	case errors.Is(err, charter.ErrCAExpired), errors.Is(err, identity.ErrExpired) && allCAsExpired(dir):
 		next = `its CA has expired, so correct the clock, or create a new CA with "parley ca init --dir DIRECTORY" and reissue all identities`
 	case errors.Is(err, identity.ErrStranger):
 		next = sprintf(`ca.crt must contain the certificate that signed node.crt, even if that is an intermediate ("parley ca issue %s" writes both)`, nodeOf(dir))
-	case file == identity.FileGossipKeys, file == identity.FileAuthority && noCertificate == nil: // "parley ca issue" does not replace these files
+	case file == pki.FileGossipKeys, file == pki.FileAuthority && noCertificate == nil: // "parley ca issue" does not replace these files
 		next = "the file is the same on all nodes, so copy it from another node"
 	case errors.Is(err, fs.ErrNotExist) && noCertificate != nil && baseOf(dir) == "identity": // a service's directory, which is not named after its node
 		next = sprintf(`create a cluster with "parley init --setup NAME", or join one with "parley agent --setup --join INVITATION" (use sudo for the packaged service). `+
@@ -114,7 +115,7 @@ func identityFault(dir string, err error) error {
 		next = `correct the clock (check it with "date -u")`
 	case errors.Is(err, identity.ErrRevoked):
 		next = sprintf(`its name or serial number is in the "revoked" file. If it is the serial number, issue a new certificate with "%s"`, issue)
-	case file == identity.FileRevoked, file == identity.FilePolicy:
+	case file == pki.FileRevoked, file == pki.FilePolicy:
 		next = "correct that file, because issuing a new certificate does not replace it"
 	}
 	return refused(err, "the identity in %s cannot be used: %v; %s", dir, err, next)
@@ -139,7 +140,7 @@ func adviseInvited(dir string, err error) string {
 }
 
 func allCAsExpired(dir string) bool {
-	certs, err := readCertificates(filepath.Join(dir, identity.FileAuthority))
+	certs, err := readCertificates(filepath.Join(dir, pki.FileAuthority))
 	return err == nil && !slices.ContainsFunc(certs, func(c certificate) bool { return time.Now().Before(c.Until) })
 }
 
@@ -157,7 +158,7 @@ func reissueCommand(dir string) string {
 }
 
 func nodeOf(dir string) string {
-	certs, err := readCertificates(filepath.Join(dir, identity.FileCertificate))
+	certs, err := readCertificates(filepath.Join(dir, pki.FileCertificate))
 	if err != nil || certs[0].Kind != "node" {
 		return baseOf(dir)
 	}

@@ -9,8 +9,8 @@ import (
 	"strings"
 
 	"github.com/parley-mesh/parley/cmd/internal/ca/statedir"
-	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/auth/charter"
+	"github.com/parley-mesh/parley/internal/auth/pki"
 	"github.com/parley-mesh/parley/internal/auth/trust"
 	"github.com/parley-mesh/parley/internal/friend"
 )
@@ -112,7 +112,7 @@ func findDataDir(base string, i *charter.Invitation) string {
 
 func freeDataDir(base string) string {
 	dir := base
-	for number := 2; hasFile(filepath.Join(dir, statedir.Identity), identity.FileCertificate); number++ {
+	for number := 2; hasFile(filepath.Join(dir, statedir.Identity), pki.FileCertificate); number++ {
 		dir = base + "+" + strconv.Itoa(number)
 	}
 	return dir

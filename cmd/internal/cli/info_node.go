@@ -11,11 +11,11 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/cli/command"
 	"github.com/parley-mesh/parley/cmd/internal/doctor"
 	"github.com/parley-mesh/parley/cmd/internal/handler/runner"
-	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/monitor/failing"
 	"github.com/parley-mesh/parley/internal/monitor/replication"
-	"github.com/parley-mesh/parley/status"
+	"github.com/parley-mesh/parley/internal/monitor/status"
+	"github.com/parley-mesh/parley/internal/protocol/valid"
 )
 
 type nodeInfo struct {
@@ -30,7 +30,7 @@ func (o *infoOptions) showNode(ctx context.Context, c *command.Invocation, targe
 	if o.ready {
 		return usage("--ready checks the local agent and does not accept a NODE; select a local agent with --agent")
 	}
-	if err := codec.ValidTarget(target); err != nil {
+	if err := valid.Target(target); err != nil {
 		return usage("%v", err)
 	}
 	return o.withAgent(ctx, c, func(ctx context.Context, a *admin.Client) error {

@@ -1,6 +1,6 @@
 package cli
 
-import "github.com/parley-mesh/parley/status"
+import "github.com/parley-mesh/parley/internal/monitor/status"
 
 func storeRows(s status.Store) (rows [][]cell) {
 	add := func(colour, text string) { rows = append(rows, []cell{{s.Name, faint}, {text, colour}}) }

@@ -5,8 +5,8 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/ca/expiry"
+	"github.com/parley-mesh/parley/internal/monitor/status"
 	"github.com/parley-mesh/parley/internal/text/display"
-	"github.com/parley-mesh/parley/status"
 )
 
 // certificateLeft is like lifeLeft, but does not highlight a certificate that is being renewed on schedule.

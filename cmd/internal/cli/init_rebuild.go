@@ -14,6 +14,7 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/cli/command"
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/auth/charter"
+	"github.com/parley-mesh/parley/internal/auth/pki"
 	"github.com/parley-mesh/parley/internal/text/display"
 )
 
@@ -106,9 +107,9 @@ func (o *initOptions) syncAtStart(ctx context.Context, c *command.Invocation, id
 	if err != nil || !authority.HasCharter(dir) {
 		return
 	}
-	signer, err := identity.OpenAuthority(dir, id.Cluster())
+	signer, err := pki.OpenAuthority(dir, id.Cluster())
 	if err != nil {
-		if other, err := identity.OpenAuthority(dir, ""); err == nil && other.Cluster() != id.Cluster() {
+		if other, err := pki.OpenAuthority(dir, ""); err == nil && other.Cluster() != id.Cluster() {
 			o.warnOfForeignIdentity(c, dir)
 		}
 		return // the CA's key may be stored elsewhere

@@ -13,7 +13,7 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/ca/issued"
 	"github.com/parley-mesh/parley/cmd/internal/ca/statedir"
 	"github.com/parley-mesh/parley/cmd/internal/cli/command"
-	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/auth/pki"
 )
 
 // checkSeedsAreNew refuses to create a cluster if a --join seed belongs to a CA other than the one in dir. Seeds that
@@ -23,7 +23,7 @@ func (o *initOptions) checkSeedsAreNew(ctx context.Context, c *command.Invocatio
 		return nil
 	}
 	problem := "there is no CA in " + dir
-	hasCA := hasFile(dir, identity.FileAuthority)
+	hasCA := hasFile(dir, pki.FileAuthority)
 	if hasCA {
 		problem = "the CA in " + dir + " has no cluster"
 	}
@@ -49,13 +49,13 @@ func (o *initOptions) checkSeedsAreNew(ctx context.Context, c *command.Invocatio
 }
 
 func (o *initOptions) probeSeeds(ctx context.Context, c *command.Invocation, dir string) error {
-	if !hasFile(dir, identity.FileAuthority) {
+	if !hasFile(dir, pki.FileAuthority) {
 		temporary, err := os.MkdirTemp("", issued.CredentialPrefix)
 		if err != nil {
 			return fmt.Errorf("create a temporary CA: %w", err)
 		}
 		defer os.RemoveAll(temporary)
-		if _, err := makeAuthority(temporary, o.Cluster, identity.AuthorityConfig{}); err != nil {
+		if _, err := makeAuthority(temporary, o.Cluster, pki.AuthorityConfig{}); err != nil {
 			return err
 		}
 		dir = temporary

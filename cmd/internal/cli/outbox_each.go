@@ -9,8 +9,8 @@ import (
 
 	"github.com/parley-mesh/parley/cmd/internal/agent/admin"
 	"github.com/parley-mesh/parley/cmd/internal/cli/command"
-	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/internal/text/display"
 	"github.com/parley-mesh/parley/outbox"
 )
@@ -96,7 +96,7 @@ func (b *messageBatch) mayStart(id string) bool {
 		return false
 	}
 	receiver := receiverOfID(id)
-	if !b.requeues || codec.IsGroup(receiver) {
+	if !b.requeues || protocol.IsGroup(receiver) {
 		return true
 	}
 	return !slices.ContainsFunc(b.pending, func(m *messageCall) bool { return m.receiver == receiver })

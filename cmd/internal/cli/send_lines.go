@@ -10,8 +10,8 @@ import (
 
 	"github.com/parley-mesh/parley/cmd/internal/cli/command"
 	"github.com/parley-mesh/parley/cmd/internal/cli/lines"
-	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/protocol/valid"
 )
 
 const linesHelp = `
@@ -29,7 +29,7 @@ handle them in order.`
 const linesHeading = "One message per line"
 
 // maxLinesKey leaves space in an idempotency key for the line number.
-const maxLinesKey = codec.MaxKey - 16
+const maxLinesKey = valid.MaxKey - 16
 
 type linesOptions struct {
 	enabled   bool

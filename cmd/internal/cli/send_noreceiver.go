@@ -8,10 +8,10 @@ import (
 
 	"github.com/parley-mesh/parley/cmd/internal/agent/admin"
 	"github.com/parley-mesh/parley/cmd/internal/cli/command"
-	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/messaging/pattern"
+	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/internal/text/display"
 	"github.com/parley-mesh/parley/internal/wiring"
 )
@@ -41,7 +41,7 @@ func isMiss(code api.Code) bool { return code == api.CodeNoListener || code == a
 
 // waitsForMiss reports whether a stored message is waiting because node has no listener or group member for it.
 func waitsForMiss(node string, s api.Stored) bool {
-	return s.Warning != "" || codec.IsGroup(node) && s.Receiver == api.ReceiverUnknown
+	return s.Warning != "" || protocol.IsGroup(node) && s.Receiver == api.ReceiverUnknown
 }
 
 // explainMiss adds more specific advice, if there is any, to an error about a missing listener or group member. It

@@ -10,6 +10,7 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/cli/command"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/protocol/valid"
 )
 
 // messageOptions are the flags of the commands that send to a receiver. Each command declares only the flags that it
@@ -84,7 +85,7 @@ func (o *messageOptions) options(receiver string) (api.SendOptions, error) {
 	if to.Key != "" && len(o.Join) > 0 {
 		return to, usage("--idempotency-key cannot be combined with --join, because keys are scoped to the sending node and each --join creates a new one")
 	}
-	if err := codec.ValidKey(to.Key); err != nil {
+	if err := valid.Key(to.Key); err != nil {
 		return to, usage("--idempotency-key: %v", err)
 	}
 	return to, nil
@@ -101,7 +102,7 @@ func acceptFlag(option api.Option, from command.Source, to *api.SendOptions) err
 }
 
 func checkReceiver(name string) error {
-	if err := codec.ValidTarget(name); err != nil {
+	if err := valid.Target(name); err != nil {
 		return usage(`%s is not a valid node or group name: %v; "parley members" lists the nodes`, quote(name), err)
 	}
 	return nil

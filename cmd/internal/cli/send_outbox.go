@@ -9,8 +9,8 @@ import (
 
 	"github.com/parley-mesh/parley/cmd/internal/agent/admin"
 	"github.com/parley-mesh/parley/cmd/internal/cli/command"
-	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/internal/text/display"
 	"github.com/parley-mesh/parley/internal/text/humantime"
 )
@@ -105,7 +105,7 @@ func receiverText(node string, s api.Stored) string {
 	switch s.Receiver {
 	case api.ReceiverUnknown:
 		text := sprintf("; no node named %s is known, so it will be delivered when one joins", node)
-		if codec.IsGroup(node) {
+		if protocol.IsGroup(node) {
 			text = sprintf("; %s has no members, so it will be delivered when one enters", node)
 		}
 		if len(s.Similar) > 0 {

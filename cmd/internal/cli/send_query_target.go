@@ -9,6 +9,8 @@ import (
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/messaging/queries"
+	"github.com/parley-mesh/parley/internal/protocol"
+	"github.com/parley-mesh/parley/internal/protocol/valid"
 )
 
 // This file determines which nodes "parley request --all" addresses. Instead of --to, the first argument can be a
@@ -22,13 +24,13 @@ type queryTarget struct {
 func (o *queryOptions) target(c *command.Invocation) (queryTarget, error) {
 	to, bodyAt := o.to, 0
 	if first := c.Arg(0); !o.toFrom.Given() {
-		if first != queries.AllNodes && !codec.IsGroup(first) {
+		if first != queries.AllNodes && !protocol.IsGroup(first) {
 			return queryTarget{}, usage("--all needs a target: a group such as --to @role=web, names such as --to web1,web2, or --to '*' for all nodes")
 		}
 		to, bodyAt = []string{first}, 1
 	}
 	nodes := strings.Join(to, ",")
-	if len(to) > 1 && codec.IsGroup(nodes) { // the value of a tag may contain commas
+	if len(to) > 1 && protocol.IsGroup(nodes) { // the value of a tag may contain commas
 		return queryTarget{}, usage("--to takes either one group or node names")
 	}
 	for _, target := range append([]string{nodes}, to...) { // joining hides an empty value
@@ -39,7 +41,7 @@ func (o *queryOptions) target(c *command.Invocation) (queryTarget, error) {
 	switch {
 	case len(c.Args) > bodyAt+1:
 		return queryTarget{}, usage("unexpected argument %s; separate the nodes of --to with commas, and quote the body", quote(c.Args[1]))
-	case codec.ValidGroup(c.Arg(bodyAt)) == nil:
+	case valid.Group(c.Arg(bodyAt)) == nil:
 		return queryTarget{}, usage("%s looks like a second target, but a query has only one; %s", quote(c.Args[bodyAt]), sendAsBody)
 	case nodes == queries.AllNodes:
 		nodes = ""

@@ -31,7 +31,7 @@ func (x *Examiner) Backlog(ctx context.Context, group string) backlog.Summary {
 		}
 	}
 	ask := func(ctx context.Context, node string) (backlog.Report, error) {
-		return friend.Of(x.node.Status).AskBacklog(ctx, node, group)
+		return friend.Of(x.node).Status().AskBacklog(ctx, node, group)
 	}
 	for r := range fanout.Run(ctx, plan, ask) {
 		if r.Err != nil {
@@ -50,7 +50,7 @@ func (e *evidence) backlog() backlog.Summary {
 		case !n.alive():
 			reports[n.Name] = backlog.Report{Incomplete: backlog.Offline}
 		case n.Report != nil:
-			reports[n.Name] = friend.Of(n.Report).Backlog()
+			reports[n.Name] = n.Report.Backlog
 		case n.skipped:
 			reports[n.Name] = backlog.Report{Incomplete: backlog.NotQueried}
 		default:

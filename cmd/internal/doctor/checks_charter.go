@@ -8,7 +8,7 @@ import (
 
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/internal/auth/charter"
-	"github.com/parley-mesh/parley/status"
+	"github.com/parley-mesh/parley/internal/monitor/status"
 )
 
 func (n *node) trust() status.Trust {

@@ -5,13 +5,13 @@ import (
 	"slices"
 
 	"github.com/parley-mesh/parley/cluster"
-	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/auth/pki"
 )
 
 func gossipKeyMismatches(e *evidence) (found []Finding) {
 	do, compare := "If it belongs to this cluster, give it the same --key-file as the other nodes and restart it. To compare the files, run this on each machine:", "sha256sum KEY-FILE"
 	if hasCertificates(e) {
-		do, compare = "If it belongs to this cluster, copy the file "+name(identity.FileGossipKeys)+" from another node's identity directory, and restart it. This shows the keys of each node:", "parley keys list"
+		do, compare = "If it belongs to this cluster, copy the file "+name(pki.FileGossipKeys)+" from another node's identity directory, and restart it. This shows the keys of each node:", "parley keys list"
 	}
 	if hasCharter(e) {
 		do, compare = "Nodes fetch the key automatically. If the problem persists, publish the charter again:", syncCharter

@@ -3,7 +3,7 @@ package doctor
 import (
 	"strings"
 
-	"github.com/parley-mesh/parley/status"
+	"github.com/parley-mesh/parley/internal/monitor/status"
 )
 
 func hasMaps(e *evidence) bool {

@@ -4,8 +4,8 @@ import (
 	"slices"
 
 	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/internal/monitor/status"
 	"github.com/parley-mesh/parley/internal/protocol/wiretext"
-	"github.com/parley-mesh/parley/status"
 )
 
 // This file checks for middleboxes: devices between two nodes that let TCP connect but break the handshake.

@@ -6,9 +6,9 @@ import (
 	"slices"
 	"time"
 
+	"github.com/parley-mesh/parley/internal/monitor/status"
 	"github.com/parley-mesh/parley/internal/text/display"
 	"github.com/parley-mesh/parley/internal/text/suggest"
-	"github.com/parley-mesh/parley/status"
 )
 
 // stuckTime is how long undeliverable messages may wait before they cause a finding.

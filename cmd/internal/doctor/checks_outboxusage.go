@@ -5,11 +5,10 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/monitor/replication"
 )
 
-func (n *node) outboxUsage() replication.Usage { return friend.Of(n.Report).OutboxUsage() }
+func (n *node) outboxUsage() replication.Usage { return n.Report.OutboxUsage }
 
 func (n *node) worksFor(groups []string) bool {
 	entered := n.outboxUsage().Groups

@@ -4,11 +4,10 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/limit/overload"
+	"github.com/parley-mesh/parley/internal/monitor/status"
+	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/internal/text/display"
-	"github.com/parley-mesh/parley/status"
 )
 
 // minShedCalls is the number of calls that overload must have dropped to cause a finding. A single one may just have
@@ -28,7 +27,7 @@ type overloadedReceiver struct {
 func (e *evidence) overloadedReceivers() map[string]overloadedReceiver {
 	receivers := make(map[string]overloadedReceiver)
 	for n := range e.reporters {
-		for _, episode := range friend.Of(n.Report).Overloads() {
+		for _, episode := range n.Report.Overloads {
 			r := receivers[episode.To]
 			r.Calls += episode.Calls
 			r.First = earlier(r.First, e.local(n, episode.First))
@@ -59,7 +58,7 @@ func overloads(e *evidence) (found []Finding) {
 		if quiet := e.now.Sub(r.Last); quiet > 10*time.Second {
 			f.Why += " The last one was " + span(quiet) + " ago, so the overload may be over."
 		}
-		if codec.IsGroup(to) {
+		if protocol.IsGroup(to) {
 			f.Nodes, f.Command = r.reporters, command("parley groups %s", to)
 			f.Do = "Add members, send fewer or smaller calls, or " + widenBottleneck + " To see the members' load:"
 		} else {
@@ -73,7 +72,7 @@ func overloads(e *evidence) (found []Finding) {
 
 func missedBroadcasts(e *evidence) (found []Finding) {
 	for n := range e.reporters {
-		missed := friend.Of(n.Report).MissedBroadcasts()
+		missed := n.Report.MissedBroadcasts
 		if missed == 0 {
 			continue
 		}

@@ -1,9 +1,9 @@
 package doctor
 
 import (
-	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/auth/pki"
+	"github.com/parley-mesh/parley/internal/auth/rekey"
 	"github.com/parley-mesh/parley/internal/text/display"
-	"github.com/parley-mesh/parley/rekey"
 )
 
 // Nodes often share a policy, so equal warnings become one finding.
@@ -59,7 +59,7 @@ func differingRevocations(e *evidence) (found []Finding) {
 			Result: Fail, Nodes: c.Differing, Peers: c.Longest,
 			Title: subject(c.Differing, "has", "have") + " a different revocation list than " + names(c.Longest),
 			Why:   longest + ". A node that is missing an entry still serves the revoked node, and gives it new gossip keys.",
-			Do: "Copy the CA's file " + name(identity.FileRevoked) + " to each identity directory, or publish it from a machine that has the CA and an agent. " +
+			Do: "Copy the CA's file " + name(pki.FileRevoked) + " to each identity directory, or publish it from a machine that has the CA and an agent. " +
 				"When the lists agree, rotate the gossip key:",
 			Command: "parley ca revoke --agent NODE && parley keys rotate --agent NODE",
 		})

@@ -4,13 +4,12 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/monitor/replication"
 )
 
 // outboxAt returns n's normalized --outbox-at, or "". n must have a report.
 func (n *node) outboxAt() string {
-	return replication.Normalize(friend.Of(n.Report).Backlog().OutboxAt)
+	return replication.Normalize(n.Report.Backlog.OutboxAt)
 }
 
 func hasSharedOutbox(e *evidence) bool {

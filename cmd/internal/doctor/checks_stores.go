@@ -4,8 +4,8 @@ import (
 	"fmt"
 	"strings"
 
+	"github.com/parley-mesh/parley/internal/monitor/status"
 	"github.com/parley-mesh/parley/internal/text/display"
-	"github.com/parley-mesh/parley/status"
 )
 
 var storeEffects = map[string]struct{ failing, damaged string }{

@@ -10,8 +10,8 @@ import (
 
 	"github.com/parley-mesh/parley/internal/messaging/pattern"
 	"github.com/parley-mesh/parley/internal/monitor/failing"
+	"github.com/parley-mesh/parley/internal/monitor/status"
 	"github.com/parley-mesh/parley/internal/text/display"
-	"github.com/parley-mesh/parley/status"
 )
 
 // A troubledHandler aggregates a handler that has the same problem on one or more nodes, as in a pool of workers.

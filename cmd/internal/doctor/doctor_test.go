@@ -14,13 +14,14 @@ import (
 
 	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/cluster"
-	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/auth/pki"
 	"github.com/parley-mesh/parley/internal/friend"
+	"github.com/parley-mesh/parley/internal/monitor/meter"
+	"github.com/parley-mesh/parley/internal/monitor/status"
 	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 	"github.com/parley-mesh/parley/internal/testutil/simnet"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/outbox"
-	"github.com/parley-mesh/parley/status"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -75,7 +76,7 @@ func revoked(s *site) {
 func expiringCA(lifetime time.Duration) func(*site) {
 	return func(s *site) {
 		var err error
-		s.authority, err = identity.NewAuthority("shop", identity.AuthorityConfig{Lifetime: lifetime})
+		s.authority, err = pki.NewAuthority("shop", pki.AuthorityConfig{Lifetime: lifetime})
 		s.check(err)
 		s.up(3, s.secured)
 		time.Sleep(time.Minute)
@@ -202,7 +203,7 @@ var faults = []struct {
 	{"another key, with identities", 0, func(s *site) {
 		s.up(3, s.secured)
 		for _, n := range s.nodes {
-			s.check(n.Keys.Close()) // otherwise they would agree on a key automatically
+			s.check(friend.Of(n).Keys().Close()) // otherwise they would agree on a key automatically
 		}
 		s.check(s.nodes[3].Cluster.Keys().Replace(time.Now(), key(2)))
 	}, `FAIL gossip_key node3 has a different gossip key .* parley keys list`},
@@ -220,7 +221,7 @@ var faults = []struct {
 		for i := range s.nodes {
 			s.identityFile(i, "revoked", "node:node9")
 		}
-		s.check(s.nodes[3].Mail.Reserve("$status", nil))
+		s.check(friend.Of(s.nodes[3].Mail).Reserve("$status", nil))
 	}, `WARN revocation The revocation list of node3 is unknown`},
 	{"misspelt policy", 0, func(s *site) {
 		s.up(3, s.secured)
@@ -320,7 +321,7 @@ var faults = []struct {
 	{"crashing worker", 0, func(s *site) {
 		s.up(3)
 		s.reportHandler(3, status.Handler{Worker: true, Topics: []string{"job"}, Groups: []string{"@pool"}, Down: true, LastCrash: "Traceback:\n  no module"})
-		s.nodes[3].Status.NoListener("node1", "job")
+		friend.Of(s.nodes[3]).Status().NoListener("node1", "job")
 	}, `FAIL handler_crashing The worker for job in @pool on node3 keeps crashing .* Traceback: no module`},
 	{"frozen client with jobs", 0, func(s *site) {
 		s.up(3)
@@ -343,16 +344,16 @@ var faults = []struct {
 	}, `NOTE handler_starting The worker for job on node3 is starting`},
 	{"refused reload", 0, func(s *site) {
 		s.up(3)
-		s.nodes[3].Status.SetReload(func() status.Reload { return status.Reload{Time: time.Now(), Refused: true, Error: "a secret"} })
+		friend.Of(s.nodes[3]).Status().SetReload(func() status.Reload { return status.Reload{Time: time.Now(), Refused: true, Error: "a secret"} })
 	}, `WARN reload node3 rejected its last reload .* new one\. \| .* parley reload`},
 	{"options of a map", 0, func(s *site) {
 		s.up(3)
 		for i := 1; i <= 3; i++ {
-			friend.Of(s.nodes[i].Status).SetMaps(func() []status.Map { return []status.Map{{Name: "flags"}, {Name: "online", Owned: i < 3}} })
+			friend.Of(s.nodes[i]).Status().SetMaps(func() []status.Map { return []status.Map{{Name: "flags"}, {Name: "online", Owned: i < 3}} })
 		}
 	}, `FAIL map_options The map online .* node3 holds it without options.* parley map`},
 	{"options of a program's map", 0, altered(func(r *status.Report) { r.Maps = []status.Map{{Name: "m", Conflict: "node2 differs"}} }), `FAIL map_options .*node2 differs`},
-	{"full map", 0, altered(func(r *status.Report) { r.Limits = []status.Limit{{Name: "state_bytes", Used: 9, Max: 10}} }), `WARN limit .* maximum age.* parley map`},
+	{"full map", 0, altered(func(r *status.Report) { r.Limits = []meter.Limit{{Name: "state_bytes", Used: 9, Max: 10}} }), `WARN limit .* maximum age.* parley map`},
 	{"port without a program", 0, altered(func(r *status.Report) { r.Exposed = []status.Exposed{{Name: "web"}, {Name: "ssh", Down: "refused"}} }), `FAIL port_down .* port ssh of node3 .* refused`},
 	{"policy", 0, forbiddenSend, `WARN policy The policy of node2 denies send messages from node1 on topic payroll .* node:node1 send payroll`},
 	{"disk", 0, altered(func(r *status.Report) { r.Disk = status.Disk{Free: 50 << 20, Size: 1 << 30} }), `WARN disk .* node3 is nearly full .* 50 of 1024 MiB`},
@@ -543,7 +544,7 @@ func TestFlowsAreKeptFor15Minutes(t *testing.T) {
 			_ = node.Mail.Send(s.Context(), "node1", "oders", nil)
 		}
 		time.Sleep(3 * time.Second)
-		if flows := node.Status.Flows(); len(flows) != 2 || flows[1].Outcome != "no_listener" || flows[1].Counts[status.Steps-1] != 3 || flows[1].Rate != 1 {
+		if flows := friend.Of(node).Status().Flows(); len(flows) != 2 || flows[1].Outcome != "no_listener" || flows[1].Counts[status.Steps-1] != 3 || flows[1].Rate != 1 {
 			s.Fatalf("at first: %v", flows)
 		}
 		time.Sleep(15*time.Minute - status.Step)
@@ -551,7 +552,7 @@ func TestFlowsAreKeptFor15Minutes(t *testing.T) {
 			s.Fatalf("in the last step: %v", flows)
 		}
 		time.Sleep(status.Step)
-		if flows := node.Status.Flows(); flows != nil {
+		if flows := friend.Of(node).Status().Flows(); flows != nil {
 			s.Fatalf("after 15 minutes: %v", flows)
 		}
 	})
@@ -561,8 +562,8 @@ func TestReportsRespectThePolicy(t *testing.T) {
 	simulate(t, func(s *site) {
 		s.up(2, s.secured)
 		s.identityFile(2, "policy", "node:node1 send public")
-		s.nodes[2].Status.NoListener("node9", "public")
-		s.nodes[2].Status.NoListener("node9", "payroll")
+		friend.Of(s.nodes[2]).Status().NoListener("node9", "public")
+		friend.Of(s.nodes[2]).Status().NoListener("node9", "payroll")
 		if unheard := s.examine(1, Query{Gather: true}).Reports["node2"].Unheard; len(unheard) != 1 || unheard[0].Topic != "public" {
 			s.Errorf("node1 learns of %v", unheard)
 		}

@@ -9,10 +9,8 @@ import (
 	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/internal/friend"
-	"github.com/parley-mesh/parley/internal/net/underlay"
+	"github.com/parley-mesh/parley/internal/monitor/status"
 	"github.com/parley-mesh/parley/internal/text/display"
-	"github.com/parley-mesh/parley/internal/wiring"
-	"github.com/parley-mesh/parley/status"
 )
 
 // Query configures an examination of a cluster.
@@ -130,7 +128,7 @@ func (x *Examiner) Examine(ctx context.Context, q Query) View {
 	e := x.collect(ctx, q)
 	e.index()
 	v := e.view(q)
-	v.Cluster, v.Flows = x.cluster, x.node.Status.Flows()
+	v.Cluster, v.Flows = x.cluster, friend.Of(x.node).Status().Flows()
 	return v
 }
 
@@ -151,13 +149,13 @@ func (x *Examiner) collect(ctx context.Context, q Query) *evidence {
 		case <-ctx.Done():
 		}
 	}
-	e := &evidence{now: time.Now(), self: x.node.Name(), focus: q.Node, events: x.node.Status.Events()}
+	e := &evidence{now: time.Now(), self: x.node.Name(), focus: q.Node, events: friend.Of(x.node).Status().Events()}
 	members, trips := x.node.Cluster.Members(), x.node.Cluster.RoundTrips()
 	e.selfIsLeaf, e.groups = x.node.Cluster.Reach().Leaf, x.node.Cluster.Groups()
 	e.failed = findLostNodes(members)
-	e.selfIsCutOff = wiring.LeafTrackerOf(x.node.Cluster).IsCutOff()
+	e.selfIsCutOff = friend.Of(x.node.Cluster).IsCutOff()
 	router := friend.Of(x.node.Cluster).Router()
-	e.whyHomeless = underlay.InspectorOf(router).HomeError()
+	e.whyHomeless = router.HomeError()
 	if id := x.node.Cluster.Identity(); id != nil {
 		e.invited = invitationsOf(friend.Of(id).Charter.State(), e.now)
 	}
@@ -181,13 +179,13 @@ func (x *Examiner) collect(ctx context.Context, q Query) *evidence {
 	x.mu.Unlock()
 	for _, n := range e.nodes {
 		if !n.alive() {
-			n.lastCertificate, n.hasExpired = underlay.InspectorOf(router).ManualCertificate(n.Name)
+			n.lastCertificate, n.hasExpired = router.ManualCertificate(n.Name)
 		}
 	}
 	e.forgotten = make(map[string]bool)
 	for n := range e.reporters {
 		for _, m := range n.Membership.Missing {
-			e.forgotten[m.Name] = underlay.InspectorOf(router).Forgotten(m.Name)
+			e.forgotten[m.Name] = router.Forgotten(m.Name)
 		}
 	}
 	return e
@@ -196,7 +194,7 @@ func (x *Examiner) collect(ctx context.Context, q Query) *evidence {
 // Report asks one node, and returns a View that has only this member and its report.
 // The errors are those of status.Reporter.Ask.
 func (x *Examiner) Report(ctx context.Context, name string) (View, error) {
-	answer, err := x.node.Status.Ask(ctx, name, status.Query{})
+	answer, err := friend.Of(x.node).Status().Ask(ctx, name, status.Query{})
 	if err != nil {
 		return View{}, err
 	}
@@ -204,6 +202,6 @@ func (x *Examiner) Report(ctx context.Context, name string) (View, error) {
 	return View{
 		Now: time.Now(), Node: x.node.Name(), Cluster: x.cluster, Reports: map[string]status.Answer{name: answer},
 		Members:     []Member{{Name: name, Addr: m.Addr, Status: m.Status, Since: m.Since, Tags: m.Tags, Leaf: m.Leaf, Homes: m.Homes}},
-		Replication: friend.Of(answer.Report).Replication(),
+		Replication: answer.Report.Replication,
 	}, nil
 }

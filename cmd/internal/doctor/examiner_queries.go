@@ -11,9 +11,8 @@ import (
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/friend"
+	"github.com/parley-mesh/parley/internal/monitor/status"
 	"github.com/parley-mesh/parley/internal/net/middlebox"
-	"github.com/parley-mesh/parley/internal/net/underlay"
-	"github.com/parley-mesh/parley/status"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -221,12 +220,12 @@ func (x *Examiner) stalls(leaf string) bool {
 	if m, _ := x.node.Cluster.Member(leaf); m.Status != cluster.Alive || leaf == x.node.Name() {
 		return false
 	}
-	check := underlay.InspectorOf(friend.Of(x.node.Cluster).Router()).CheckRoute(x.ctx, leaf, callBackTime)
+	check := friend.Of(x.node.Cluster).Router().CheckRoute(x.ctx, leaf, callBackTime)
 	return errors.As(check.ProofErr, new(*middlebox.StallError))
 }
 
 func (x *Examiner) askTime(name string) time.Duration {
-	longest := x.node.Status.LongestRoundTrip()
+	longest := friend.Of(x.node).Status().LongestRoundTrip()
 	limit := askTimeout + askTrips*longest
 	if longest == 0 || x.node.Cluster.IsLeaf(name) {
 		limit += unknownRTTTime
@@ -237,7 +236,7 @@ func (x *Examiner) askTime(name string) time.Duration {
 func (x *Examiner) askWithin(limit time.Duration, name string, q status.Query) (r result) {
 	ctx, cancel := context.WithTimeout(x.ctx, limit)
 	defer cancel()
-	r.Answer, r.err = x.node.Status.Ask(ctx, name, q)
+	r.Answer, r.err = friend.Of(x.node).Status().Ask(ctx, name, q)
 	if r.err == nil {
 		r.ping, _ = x.node.Mail.Ping(ctx, name, unicast.ReportVia(&r.via))
 	}

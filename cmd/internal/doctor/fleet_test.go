@@ -12,8 +12,8 @@ import (
 	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/internal/friend"
+	"github.com/parley-mesh/parley/internal/monitor/status"
 	"github.com/parley-mesh/parley/outbox"
-	"github.com/parley-mesh/parley/status"
 )
 
 func TestViewSummarizesALargeFleet(t *testing.T) {
@@ -87,7 +87,7 @@ func fleetOfWorkers(t *testing.T) *evidence {
 		s.start(1, alone, stores(s, 1))
 		s.start(2, alone, on(2, func(c *parley.Config) { c.Handler = parley.Limit(4, parley.NewMux()) }))
 		report := func(i int) *status.Report {
-			r, err := s.nodes[i].Status.Report(s.Context(), status.Query{})
+			r, err := friend.Of(s.nodes[i]).Status().Report(s.Context(), status.Query{})
 			s.check(err)
 			r.Waiting, r.Membership, r.Reach = nil, status.Membership{}, nil // these would contradict the invented fleet
 			return r
@@ -106,7 +106,7 @@ func fleetOfWorkers(t *testing.T) *evidence {
 		}
 		time.Sleep(status.Steps*status.Step + time.Second) // until after the sample that completes the history
 		reports[e.self] = report(1)
-		jobs := friend.Of(reports[e.self]).Backlog().Groups
+		jobs := reports[e.self].Backlog.Groups
 		for i := range jobs {
 			jobs[i].Running, jobs[i].OldestSeconds = workers, 3
 		}

@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/parley-mesh/parley/status"
+	"github.com/parley-mesh/parley/internal/monitor/status"
 )
 
 // test/faults/netns covers the common obstacles. These are the unusual ones.

@@ -8,11 +8,11 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley"
-	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/auth/pki"
 	"github.com/parley-mesh/parley/internal/friend"
+	"github.com/parley-mesh/parley/internal/monitor/status"
 	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/outbox"
-	"github.com/parley-mesh/parley/status"
 )
 
 // findings returns the rows of one check, as node i sees them.
@@ -83,10 +83,10 @@ func workerPolicy(i int, topic, policy string) func(*site) {
 	return func(s *site) {
 		replicated(replicas("node1", 1, "current", "current", "current"), oldList, oldList, oldList, oldList)(s)
 		s.check(s.nodes[i].Enter("workers"))
-		s.nodes[i].Status.SetHandlers(func() []status.Handler {
+		friend.Of(s.nodes[i]).Status().SetHandlers(func() []status.Handler {
 			return []status.Handler{{Topics: []string{topic}, Groups: []string{"@workers"}}}
 		})
-		s.identityFile(i, identity.FilePolicy, policy)
+		s.identityFile(i, pki.FilePolicy, policy)
 	}
 }
 
@@ -113,7 +113,7 @@ func TestServersThatThePolicyDenies(t *testing.T) {
 				workerPolicy(c.worker, c.topic, c.policy)(s)
 				if c.rule != "" {
 					s.wantOnly(s.findings(3, "outbox_policy"), denied+c.rule+" to the policy file")
-					s.identityFile(c.worker, identity.FilePolicy, c.policy+"\n"+c.rule)
+					s.identityFile(c.worker, pki.FilePolicy, c.policy+"\n"+c.rule)
 				}
 				s.wantOnly(s.findings(3, "outbox_policy"), "")
 			})

@@ -5,8 +5,8 @@ import (
 	"strings"
 
 	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/internal/monitor/status"
 	"github.com/parley-mesh/parley/internal/protocol/wiretext"
-	"github.com/parley-mesh/parley/status"
 )
 
 // This file parses text from the status reports of other nodes, which carry errors and warnings as strings. Package

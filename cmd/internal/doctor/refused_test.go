@@ -8,13 +8,14 @@ import (
 	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/auth/pki"
+	"github.com/parley-mesh/parley/internal/monitor/status"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
-	"github.com/parley-mesh/parley/status"
 )
 
 func (s *site) renew(i int) {
 	id := s.nodes[i].Cluster.Identity()
-	_, err := s.authority.Issue(id.Dir(), id.Name(), identity.Leaf{})
+	_, err := s.authority.Issue(id.Dir(), id.Name(), pki.Leaf{})
 	s.check(err)
 	s.check(s.nodes[i].Cluster.ReloadIdentity())
 }

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cluster"
-	"github.com/parley-mesh/parley/status"
+	"github.com/parley-mesh/parley/internal/monitor/status"
 )
 
 // A dispute collects the rejections that involve one peer.

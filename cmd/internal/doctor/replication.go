@@ -5,7 +5,6 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/monitor/replication"
 )
 
@@ -14,7 +13,7 @@ func (n *node) replication() *replication.Status {
 	if n == nil || n.Report == nil {
 		return nil
 	}
-	return friend.Of(n.Report).Replication()
+	return n.Report.Replication
 }
 
 // ownReplica returns what n reports about itself as a server, or the zero value. n may be nil.

@@ -5,7 +5,7 @@ import (
 	"net/netip"
 	"slices"
 
-	"github.com/parley-mesh/parley/status"
+	"github.com/parley-mesh/parley/internal/monitor/status"
 )
 
 // direct reports whether l.to has responded without a relay.

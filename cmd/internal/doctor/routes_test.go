@@ -13,7 +13,6 @@ import (
 	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/net/middlebox"
 	"github.com/parley-mesh/parley/internal/net/proxy"
-	"github.com/parley-mesh/parley/internal/net/underlay"
 	"github.com/parley-mesh/parley/internal/testutil/simnet"
 	"github.com/parley-mesh/parley/test/tools/internet"
 )
@@ -91,7 +90,7 @@ func TestSleepingLeafIsAwayUntilItIsRevoked(t *testing.T) {
 	simulate(t, func(s *site) {
 		withLeaf(s)
 		s.cut(3)
-		inspector := underlay.InspectorOf(friend.Of(s.nodes[1].Cluster).Router())
+		inspector := friend.Of(s.nodes[1].Cluster).Router()
 		v := s.examine(1, Query{})
 		if len(v.Findings) > 0 || v.Reach != nil || !v.Members[2].Away || !strings.Contains(v.Summary, "alive, 1 away;") || !inspector.Away()["node3"] {
 			s.Errorf("asleep: %s %v\n%s", v.Summary, v.Reach, rows(v))

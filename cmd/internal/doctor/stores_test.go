@@ -8,8 +8,8 @@ import (
 	"testing"
 
 	"github.com/parley-mesh/parley"
+	"github.com/parley-mesh/parley/internal/monitor/status"
 	"github.com/parley-mesh/parley/outbox"
-	"github.com/parley-mesh/parley/status"
 )
 
 func storesIn(dir string) option { return on(1, func(c *parley.Config) { c.DataDir = dir }) }

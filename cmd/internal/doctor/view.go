@@ -16,9 +16,10 @@ import (
 
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/internal/monitor/backlog"
+	"github.com/parley-mesh/parley/internal/monitor/meter"
 	"github.com/parley-mesh/parley/internal/monitor/replication"
+	"github.com/parley-mesh/parley/internal/monitor/status"
 	"github.com/parley-mesh/parley/internal/text/display"
-	"github.com/parley-mesh/parley/status"
 )
 
 // View is the state of a cluster as one node sees it. Times use that node's clock, except in Reports.
@@ -49,7 +50,7 @@ type View struct {
 	Flows       []status.Flow    `json:"flows"`
 	Waiting     []status.Waiting `json:"waiting"`
 	DeadLetters uint64           `json:"dead_letters,omitempty"`
-	Limits      []status.Limit   `json:"limits"`
+	Limits      []meter.Limit    `json:"limits"`
 	Events      []Event          `json:"events"` // most recent first
 
 	Reports map[string]status.Answer `json:"reports,omitempty"` // with Query.Gather or Query.Report
@@ -77,7 +78,7 @@ type Member struct {
 	Version string        `json:"version,omitempty"`
 	Rates   *status.Rates `json:"rates,omitempty"`
 	Waiting uint64        `json:"waiting,omitempty"` // messages in its outbox
-	Fullest status.Limit  `json:"fullest,omitzero"`  // the limit that it is closest to
+	Fullest meter.Limit   `json:"fullest,omitzero"`  // the limit that it is closest to
 }
 
 const away cluster.Status = "away"
@@ -223,12 +224,12 @@ func (e *evidence) member(n *node) Member {
 		m.Waiting += w.Messages
 	}
 	if len(n.Limits) > 0 {
-		m.Fullest = slices.MaxFunc(n.Limits, func(a, b status.Limit) int { return cmp.Compare(Percent(a), Percent(b)) })
+		m.Fullest = slices.MaxFunc(n.Limits, func(a, b meter.Limit) int { return cmp.Compare(Percent(a), Percent(b)) })
 	}
 	return m
 }
 
-func Percent(l status.Limit) float64 {
+func Percent(l meter.Limit) float64 {
 	if l.Max <= 0 {
 		return 0
 	}

@@ -7,9 +7,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/monitor/backlog"
+	"github.com/parley-mesh/parley/internal/protocol"
 )
 
 // Work shows whether jobs and stored messages are flowing.
@@ -129,7 +128,7 @@ func (e *evidence) groupsByName(stored backlog.Summary, overloads map[string]ove
 		g.Jobs, g.isolatedAt, g.isRejected = jobs.Jobs, jobs.IsolatedAt, jobs.Rejected
 	}
 	for to, r := range overloads {
-		if codec.IsGroup(to) && r.Calls >= minShedCalls {
+		if protocol.IsGroup(to) && r.Calls >= minShedCalls {
 			named(to).Shed = r.Calls
 		}
 	}
@@ -137,7 +136,7 @@ func (e *evidence) groupsByName(stored backlog.Summary, overloads map[string]ove
 		for name := range n.activity().Loads {
 			named(name)
 		}
-		for _, jobs := range friend.Of(n.Report).Backlog().Groups {
+		for _, jobs := range n.Report.Backlog.Groups {
 			g := named(jobs.Name)
 			g.StoredAt = append(g.StoredAt, n.Name)
 		}
@@ -208,21 +207,21 @@ func (g *Group) addWorkers(nodes []*node) {
 }
 
 func (r result) hasSharedJobs() bool {
-	return r.Report != nil && friend.Of(r.Report).Backlog().HasShared
+	return r.Report != nil && r.Report.Backlog.HasShared
 }
 
 func (n *node) activity() backlog.Activity {
-	if n.Report == nil || friend.Of(n.Report).Activity() == nil {
+	if n.Report == nil || n.Report.Activity == nil {
 		return backlog.Activity{}
 	}
-	return *friend.Of(n.Report).Activity()
+	return *n.Report.Activity
 }
 
 func (e *evidence) queues() []Queue {
 	byNode := make(map[string]Queue)
 	for n := range e.reporters {
 		for _, w := range n.Waiting {
-			if codec.IsGroup(w.Node) {
+			if protocol.IsGroup(w.Node) {
 				continue
 			}
 			q := byNode[w.Node]
@@ -241,7 +240,7 @@ func (e *evidence) queues() []Queue {
 
 func (e *evidence) nodeDeadLetters() (sum uint64) {
 	for n := range e.reporters {
-		jobs := friend.Of(n.Report).Backlog()
+		jobs := n.Report.Backlog
 		if jobs.Incomplete != "" {
 			continue // without its group counts, dead letters for groups cannot be subtracted
 		}

@@ -8,11 +8,10 @@ import (
 	"strings"
 	"time"
 
-	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/monitor/backlog"
 	"github.com/parley-mesh/parley/internal/monitor/failing"
+	"github.com/parley-mesh/parley/internal/monitor/status"
 	"github.com/parley-mesh/parley/internal/text/display"
-	"github.com/parley-mesh/parley/status"
 )
 
 // WorkState is the condition of a group or of one of its workers. A group has the first problem that findProblem
@@ -113,7 +112,7 @@ func stateWithoutLoad(n *node, group string) WorkState {
 	switch {
 	case n.timedOut() || n.down():
 		return notResponding
-	case isTagGroup(group) && n.Report != nil && friend.Of(n.Report).Activity() != nil:
+	case isTagGroup(group) && n.Report != nil && n.Report.Activity != nil:
 		return idle // a node has no statistics for a tag group before its first message
 	}
 	return unknownState

@@ -15,8 +15,8 @@ import (
 	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/monitor/backlog"
 	"github.com/parley-mesh/parley/internal/monitor/failing"
+	"github.com/parley-mesh/parley/internal/monitor/status"
 	"github.com/parley-mesh/parley/outbox"
-	"github.com/parley-mesh/parley/status"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -172,7 +172,7 @@ func TestGroupStates(t *testing.T) {
 		}, `@pool flowing .*`},
 		"a listener of another group also serves the agent's groups": {func(s *site) {
 			startFarm(s)
-			friend.Of(s.nodes[3].Status).SetAgentGroups([]string{"@pool"})
+			friend.Of(s.nodes[3]).Status().SetAgentGroups([]string{"@pool"})
 			s.reportHandler(3, status.Handler{Groups: []string{"@other"}, Trouble: failing.Frozen})
 		}, `@pool stuck! node3=stuck! node2=idle .*`},
 		"just entered": {func(s *site) {
@@ -192,13 +192,13 @@ func TestGroupStates(t *testing.T) {
 		"an agent's ungrouped handler is stuck": {func(s *site) {
 			startFarm(s)
 			for i, groups := range map[int][]string{2: {"@pool"}, 3: nil} {
-				friend.Of(s.nodes[i].Status).SetAgentGroups(groups)
+				friend.Of(s.nodes[i]).Status().SetAgentGroups(groups)
 				s.reportHandler(i, status.Handler{Trouble: failing.Frozen})
 			}
 		}, `@pool stuck! node2=stuck! node3=idle .*`},
 		"an agent without a listener adds no capacity": {func(s *site) {
 			startFarm(s, on(3, func(c *parley.Config) { c.Handler = unicast.NewMux() }))
-			friend.Of(s.nodes[3].Status).SetAgentGroups([]string{"@pool"})
+			friend.Of(s.nodes[3]).Status().SetAgentGroups([]string{"@pool"})
 			storeJobs(s, 1, "@pool", 100, outbox.Options{})
 			time.Sleep(3*time.Second + time.Second/2)
 		}, `@pool busy node2=busy node3=idle \| 2 busy, 0 free \|`},
@@ -213,8 +213,8 @@ func TestGroupStates(t *testing.T) {
 		}, `@pool stuck! node3=stuck! node2=idle \| 0 busy, 2 free \| node3 is stuck. parley info node3`},
 		"another group's handler is stuck": {func(s *site) {
 			startFarm(s)
-			friend.Of(s.nodes[3].Status).SetAgentGroups(nil)
-			s.nodes[3].Status.SetHandlers(func() []status.Handler {
+			friend.Of(s.nodes[3]).Status().SetAgentGroups(nil)
+			friend.Of(s.nodes[3]).Status().SetHandlers(func() []status.Handler {
 				return []status.Handler{{Groups: []string{"@other"}, Trouble: failing.Frozen}, {Groups: []string{"@pool"}}}
 			})
 		}, `@pool idle node2=idle node3=idle \| 0 busy, 4 free \|`},
@@ -458,7 +458,7 @@ func TestBusyQueuesDoNotHideAnEmptyGroup(t *testing.T) {
 func TestUncountedSharedOutboxIsNotShownAsEmpty(t *testing.T) {
 	simulate(t, func(s *site) {
 		startFarm(s, func(_ int, c *parley.Config) { c.Inbox.OutboxAt = "node1" })
-		friend.Of(s.nodes[1].Status).SetSharedOutbox(s.nodes[1].Outbox)
+		friend.Of(s.nodes[1]).Status().SetSharedOutbox(s.nodes[1].Outbox)
 		if w := s.examine(2, Query{Work: true}).Work; w.SharedUncounted || w.Groups[0].State != idle {
 			s.Errorf("with the host: %+v", w)
 		}

@@ -11,9 +11,10 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley"
+	"github.com/parley-mesh/parley/internal/friend"
+	"github.com/parley-mesh/parley/internal/monitor/status"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/outbox"
-	"github.com/parley-mesh/parley/status"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -37,7 +38,7 @@ func (s *site) put(to string, opts outbox.Options) {
 }
 
 func (s *site) reportHandler(i int, h status.Handler) {
-	s.nodes[i].Status.SetHandlers(func() []status.Handler { return []status.Handler{h} })
+	friend.Of(s.nodes[i]).Status().SetHandlers(func() []status.Handler { return []status.Handler{h} })
 }
 
 // sendJobs sends five jobs to node2 and node3, between messages on another topic.

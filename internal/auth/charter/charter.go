@@ -29,6 +29,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol/valid"
 )
 
 const (
@@ -117,7 +118,7 @@ func Matches(pattern, name string) bool {
 
 func validPattern(name string) error {
 	if codec.ValidName(strings.ReplaceAll(name, "*", "x")) != nil {
-		return fmt.Errorf("%.80q is not a valid name or pattern; use 1 to %d of a-z A-Z 0-9 . _ - *, not starting with . _ or -", name, codec.MaxName)
+		return fmt.Errorf("%.80q is not a valid name or pattern; use 1 to %d of a-z A-Z 0-9 . _ - *, not starting with . _ or -", name, valid.MaxName)
 	}
 	return nil
 }
@@ -128,10 +129,10 @@ func validTags(tags []string) error {
 	}
 	for _, tag := range tags {
 		key, value, _ := strings.Cut(tag, "=")
-		if err := codec.ValidTagKey(key); err != nil {
+		if err := valid.TagKey(key); err != nil {
 			return err
 		}
-		if codec.ValidService(value) != nil {
+		if valid.Service(value) != nil {
 			return fmt.Errorf("tag %s: a certified value may contain only a-z A-Z 0-9 . _ - /, not %.80q", key, value)
 		}
 	}

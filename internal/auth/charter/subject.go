@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol/valid"
 )
 
 // Scheme is the scheme of the URI that identifies a node in its certificate: parley://CLUSTER/NODE.
@@ -35,10 +36,10 @@ func Describe(cert *x509.Certificate) (cluster, name string, tags map[string]str
 }
 
 func ValidTag(key, value string) error {
-	if err := codec.ValidTagKey(key); err != nil {
+	if err := valid.TagKey(key); err != nil {
 		return err
 	}
-	if err := codec.ValidService(value); err != nil {
+	if err := valid.Service(value); err != nil {
 		return fmt.Errorf("tag %s: a certified value may contain only a-z A-Z 0-9 . _ - /, not %.80q", key, value)
 	}
 	return nil

@@ -17,9 +17,8 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/auth/charter"
-	"github.com/parley-mesh/parley/internal/friend"
+	"github.com/parley-mesh/parley/internal/auth/pki"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
@@ -193,7 +192,7 @@ func TestCharterIsNotSentToAnUnknownPeer(t *testing.T) {
 }
 
 func TestRebuiltServerAndLaterNodeAcceptEachOther(t *testing.T) {
-	signer := friend.Of(must(identity.NewAuthority("shop", identity.AuthorityConfig{}))).Signer()
+	signer := must(pki.NewAuthority("shop", pki.AuthorityConfig{})).Signer()
 	editor, restored := charter.NewEditor(signer), charter.NewEditor(signer)
 	check(restored.Merge(must(Create(editor, t.TempDir(), "server", nil))))
 	check(editor.Revoke("thief"))

@@ -13,8 +13,8 @@ import (
 	"os"
 	"path/filepath"
 
-	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/auth/charter"
+	"github.com/parley-mesh/parley/internal/auth/pki"
 	"github.com/parley-mesh/parley/internal/storage/fsutil"
 )
 
@@ -42,9 +42,9 @@ func (n newIdentity) write(dir string) error {
 		text []byte
 	}{
 		{charter.FileTrust, 0o600, stored.Encode()},
-		{identity.FileAuthority, 0o644, authoritiesWith(dir, n.authority)},
-		{identity.FileKey, 0o600, encodeKey(n.key)},
-		{identity.FileCertificate, 0o644, encodeCertificate(n.nodeCert.DER())},
+		{pki.FileAuthority, 0o644, authoritiesWith(dir, n.authority)},
+		{pki.FileKey, 0o600, encodeKey(n.key)},
+		{pki.FileCertificate, 0o644, encodeCertificate(n.nodeCert.DER())},
 	} {
 		if err := fsutil.WriteFileForOwner(filepath.Join(dir, f.name), f.mode, f.text); err != nil {
 			return unwritable(dir, err)
@@ -55,7 +55,7 @@ func (n newIdentity) write(dir string) error {
 }
 
 func authoritiesWith(dir string, authority *x509.Certificate) []byte {
-	text, _ := fsutil.ReadRegular(filepath.Join(dir, identity.FileAuthority), fsutil.MiB) // a new identity has no such file
+	text, _ := fsutil.ReadRegular(filepath.Join(dir, pki.FileAuthority), fsutil.MiB) // a new identity has no such file
 	for block, rest := pem.Decode(bytes.TrimPrefix(text, []byte("\ufeff"))); block != nil; block, rest = pem.Decode(rest) {
 		if bytes.Equal(block.Bytes, authority.Raw) {
 			return text
@@ -96,7 +96,7 @@ func readPEM(path string) ([]byte, error) {
 // pendingPath returns the path of the key for an enrollment in progress. The name includes the grant, so that a later
 // invitation never admits a key that was stolen with the disk.
 func pendingPath(dir string, grant charter.ID) string {
-	return filepath.Join(dir, identity.FileKey+"."+grant.String())
+	return filepath.Join(dir, pki.FileKey+"."+grant.String())
 }
 
 func pendingKey(dir string, grant charter.ID) (crypto.Signer, error) {

@@ -86,7 +86,7 @@ func TestInvitationAdmitsOneMachine(t *testing.T) {
 		e, dir := newEnrollment(t, "web"), t.TempDir()
 		e.seed.downUntil = time.Now().Add(10 * time.Second)
 		id := must(e.open(t, dir, ""))
-		if err := e.seed.node.id.Remember(id.Certificate().Raw); err != nil || id.Name() != "web" {
+		if err := friend.Of(e.seed.node.id).Remember(id.Certificate().Raw); err != nil || id.Name() != "web" {
 			t.Errorf("the certificate of %q: %v", id.Name(), err)
 		}
 		if _, err := e.open(t, t.TempDir(), ""); !errors.As(err, new(*RejectedError)) {
@@ -167,7 +167,7 @@ func TestNewInvitationReplacesOnlyTheIdentityOfTheSameName(t *testing.T) {
 		check(e.ca.Revoke("web"))
 		e.invite("web")
 		id := must(e.open(t, dir, ""))
-		if err := e.seed.node.id.Remember(id.Certificate().Raw); err != nil {
+		if err := friend.Of(e.seed.node.id).Remember(id.Certificate().Raw); err != nil {
 			t.Errorf("the certificate after the new invitation: %v", err)
 		}
 	})

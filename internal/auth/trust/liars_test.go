@@ -17,6 +17,7 @@ import (
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/auth/charter"
 	"github.com/parley-mesh/parley/internal/auth/gate"
+	"github.com/parley-mesh/parley/internal/auth/pki"
 	"github.com/parley-mesh/parley/internal/await"
 )
 
@@ -143,7 +144,7 @@ func TestIssuerCannotHideANodeFromTheCA(t *testing.T) {
 
 func TestOneMemberCannotImposeAGossipKey(t *testing.T) {
 	dir := t.TempDir()
-	must(must(identity.NewAuthority("shop", identity.AuthorityConfig{})).Issue(dir, "command", identity.Leaf{}))
+	must(must(pki.NewAuthority("shop", pki.AuthorityConfig{})).Issue(dir, "command", pki.Leaf{}))
 	command := new(stub)
 	command.Manager = New(t.Context(), Config{Node: command, Identity: must(identity.Load(dir)), Gate: gate.New(), Observer: true})
 	key := func(n byte) GossipKey { return GossipKey{bytes.Repeat([]byte{n}, 32), time.Unix(int64(n), 0)} }

@@ -11,6 +11,7 @@ import (
 
 	"github.com/parley-mesh/parley/internal/auth/charter"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/testutil/fuzzing"
 )
 
@@ -52,7 +53,7 @@ func connect(t *testing.T, leaf, home *stub) *pipe {
 	toHome := leaf.AddHome(Contact{Name: home.id.Name()}, func(message []byte) { up <- message })
 	toLeaf := home.AddLeaf(Leaf{
 		Key:   leaf.id.Name(),
-		Check: func() error { return home.id.Remember(leaf.id.Certificate().Raw) },
+		Check: func() error { return friend.Of(home.id).Remember(leaf.id.Certificate().Raw) },
 		Send: func(message []byte) {
 			if message[0] == msgUpdate && p.mute.Load() {
 				return

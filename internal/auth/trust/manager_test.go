@@ -25,6 +25,7 @@ import (
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/auth/charter"
 	"github.com/parley-mesh/parley/internal/auth/gate"
+	"github.com/parley-mesh/parley/internal/auth/pki"
 	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/limit/ratelog"
 	"github.com/parley-mesh/parley/internal/testutil/fuzzing"
@@ -136,7 +137,7 @@ func (s *stub) Go(func()) bool                          { return false }
 
 // issuers returns a new CA's editor and, for each name, an issuer with the current charter.
 func issuers(t testing.TB, names ...string) (*charter.Editor, []*stub) {
-	editor := charter.NewEditor(friend.Of(must(identity.NewAuthority("shop", identity.AuthorityConfig{}))).Signer())
+	editor := charter.NewEditor(must(pki.NewAuthority("shop", pki.AuthorityConfig{})).Signer())
 	var all []*stub
 	for _, name := range names {
 		all = append(all, newIssuer(t, editor, name))
@@ -233,13 +234,13 @@ func TestIssuerCannotActAsTheCA(t *testing.T) {
 	template := &x509.Certificate{IsCA: true, BasicConstraintsValid: true, NotAfter: time.Now().Add(time.Hour), RawSubject: own.Leaf.RawIssuer}
 	dir := t.TempDir()
 	der := must(x509.CreateCertificate(rand.Reader, template, template, own.Leaf.PublicKey, own.PrivateKey))
-	check(os.WriteFile(filepath.Join(dir, identity.FileAuthority), encodeCertificate(der), 0o600))
-	check(os.WriteFile(filepath.Join(dir, identity.FileAuthorityKey), encodeKey(own.PrivateKey.(crypto.Signer)), 0o600))
-	thief := must(identity.OpenAuthority(dir, "shop"))
-	if _, err := friend.Of(all[1].id).AcceptPublished(must(thief.SignRevoked([]byte("node:other")))); !errors.Is(err, identity.ErrNotSigned) {
+	check(os.WriteFile(filepath.Join(dir, pki.FileAuthority), encodeCertificate(der), 0o600))
+	check(os.WriteFile(filepath.Join(dir, pki.FileAuthorityKey), encodeKey(own.PrivateKey.(crypto.Signer)), 0o600))
+	thief := must(pki.OpenAuthority(dir, "shop"))
+	if _, err := friend.Of(all[1].id).AcceptPublished(must(thief.SignRevoked([]byte("node:other")))); !errors.Is(err, pki.ErrNotSigned) {
 		t.Errorf("its revocation list: got %v, want ErrNotSigned", err)
 	}
-	if err := all[1].id.Remember(must(thief.Issue(t.TempDir(), "admin", identity.Leaf{})).Raw); !errors.Is(err, identity.ErrStranger) {
+	if err := friend.Of(all[1].id).Remember(must(thief.Issue(t.TempDir(), "admin", pki.Leaf{})).Raw); !errors.Is(err, identity.ErrStranger) {
 		t.Errorf("its certificate: got %v, want ErrStranger", err)
 	}
 }
@@ -261,7 +262,7 @@ func TestRevocationOutlastsItsFile(t *testing.T) {
 		check(accident())
 		must(node.id.Reload())
 		restarted := must(Open(t.Context(), Source{Dir: node.id.Dir(), DataDir: dataDir}))
-		if err := restarted.Remember(all[1].id.Certificate().Raw); !errors.Is(err, identity.ErrRevoked) {
+		if err := friend.Of(restarted).Remember(all[1].id.Certificate().Raw); !errors.Is(err, identity.ErrRevoked) {
 			t.Errorf("after accident %d: got %v, want ErrRevoked", i, err)
 		}
 	}

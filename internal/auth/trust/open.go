@@ -19,6 +19,7 @@ import (
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/auth/charter"
 	"github.com/parley-mesh/parley/internal/auth/fileerr"
+	"github.com/parley-mesh/parley/internal/auth/pki"
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/friend"
 )
@@ -116,7 +117,7 @@ func (s Source) renewAdopted(ctx context.Context, id *identity.Identity) error {
 }
 
 func (s Source) accept(ctx context.Context, i charter.Invitation) error {
-	der, err := readPEM(filepath.Join(s.Dir, identity.FileCertificate))
+	der, err := readPEM(filepath.Join(s.Dir, pki.FileCertificate))
 	if errors.Is(err, fs.ErrNotExist) {
 		return s.enroll(ctx, i)
 	}

@@ -15,6 +15,7 @@ import (
 
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/auth/charter"
+	"github.com/parley-mesh/parley/internal/friend"
 )
 
 func TestPublishReportsWhichMembersConfirmed(t *testing.T) {
@@ -32,7 +33,7 @@ func TestPublishReportsWhichMembersConfirmed(t *testing.T) {
 		if len(reports) != 2 || !reports[0].Confirmed || reports[1].Confirmed {
 			t.Errorf("got %+v, want only the member to confirm", reports)
 		}
-		if err := member.id.Remember(revoked.id.Certificate().Raw); !errors.Is(err, identity.ErrRevoked) {
+		if err := friend.Of(member.id).Remember(revoked.id.Certificate().Raw); !errors.Is(err, identity.ErrRevoked) {
 			t.Errorf("the member's check of the revoked certificate: got %v, want ErrRevoked", err)
 		}
 	})

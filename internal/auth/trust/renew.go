@@ -10,6 +10,7 @@ import (
 
 	"github.com/parley-mesh/parley/internal/auth/charter"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/friend"
 )
 
 type renewals struct {
@@ -56,7 +57,7 @@ func (k *Manager) isDue() bool {
 }
 
 // Invalid returns why this node's certificate fails the check that peers apply to it, or nil.
-func (k *Manager) Invalid() error { return k.id.Remember(k.id.Certificate().Raw) }
+func (k *Manager) Invalid() error { return friend.Of(k.id).Remember(k.id.Certificate().Raw) }
 
 func (k *Manager) runRenewals() {
 	backoff := await.Backoff{Min: k.cfg.Grace, Max: 15 * k.cfg.Timeout}

@@ -10,6 +10,8 @@ import (
 
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/auth/charter"
+	"github.com/parley-mesh/parley/internal/auth/pki"
+	"github.com/parley-mesh/parley/internal/friend"
 )
 
 func TestCertificateIsRenewedInTheBackground(t *testing.T) {
@@ -57,7 +59,7 @@ func TestFailedRenewalIsReportedUntilAnIssuerReturns(t *testing.T) {
 func TestExpiredCertificateLoadsOnlyIfItRenewsAutomatically(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		manual := t.TempDir()
-		must(must(identity.NewAuthority("shop", identity.AuthorityConfig{})).Issue(manual, "web", identity.Leaf{Lifetime: time.Hour}))
+		must(must(pki.NewAuthority("shop", pki.AuthorityConfig{})).Issue(manual, "web", pki.Leaf{Lifetime: time.Hour}))
 		_, all := issuers(t, "web")
 		time.Sleep(2 * charter.Lifetime)
 		for dir, renews := range map[string]bool{manual: false, all[0].id.Dir(): true} {
@@ -74,7 +76,7 @@ func TestCachedCertificateFollowsTheCharter(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		e := newEnrollment(t, "web-*")
 		server, cert := e.seed.node, must(e.open(t, t.TempDir(), "web-1")).Certificate()
-		check(server.id.Remember(cert.Raw))
+		check(friend.Of(server.id).Remember(cert.Raw))
 
 		// Use allocations to detect a cache miss: parsing the certificate allocates far more than applying the
 		// charter's rules.
@@ -84,7 +86,7 @@ func TestCachedCertificateFollowsTheCharter(t *testing.T) {
 		for range rounds {
 			publish(e.ca, server)
 			runtime.ReadMemStats(&stats[0])
-			check(server.id.Remember(cert.Raw))
+			check(friend.Of(server.id).Remember(cert.Raw))
 			runtime.ReadMemStats(&stats[1])
 			allocations += stats[1].Mallocs - stats[0].Mallocs
 		}
@@ -95,7 +97,7 @@ func TestCachedCertificateFollowsTheCharter(t *testing.T) {
 
 		check(e.ca.Revoke("web-1"))
 		publish(e.ca, server)
-		if err := server.id.Remember(cert.Raw); !errors.Is(err, identity.ErrRevoked) {
+		if err := friend.Of(server.id).Remember(cert.Raw); !errors.Is(err, identity.ErrRevoked) {
 			t.Errorf("after the revocation: got %v, want ErrRevoked", err)
 		}
 	})

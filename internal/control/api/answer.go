@@ -1,9 +1,6 @@
 package api
 
-import (
-	"iter"
-	"time"
-)
+import "time"
 
 // Answer is a listener's result for a message.
 type Answer struct {
@@ -55,16 +52,6 @@ var verdictFlags = [...]string{
 }
 
 func (v Verdict) Flag() string { return verdictFlags[v] }
-
-func FlaggedVerdicts() iter.Seq[Verdict] {
-	return func(yield func(Verdict) bool) {
-		for v := range Verdict(len(verdictFlags)) {
-			if v.Flag() != "" && !yield(v) {
-				return
-			}
-		}
-	}
-}
 
 // HasRun reports whether v means that a handler received the message. Any client may send these verdicts; the rest are
 // reserved for local clients.

@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 	"github.com/parley-mesh/parley/internal/testutil/fuzzing"
 )
@@ -72,7 +72,7 @@ func TestFaultTextIsParsedIntoFields(t *testing.T) {
 }
 
 func TestLongestHandlerErrorFitsInAFault(t *testing.T) {
-	cause := strings.Repeat("\x01", codec.MaxText)
+	cause := strings.Repeat("\x01", wirefmt.MaxText)
 	text := encodeFault(t, Failed(CodeHandlerFailed, HandlerFailed, "send", cause, Advise("see the log"), nil))
 	if len(text) > MaxJSON || decodeFault(t, text).Cause != cause {
 		t.Errorf("the fault has %d bytes, or has lost its cause", len(text))

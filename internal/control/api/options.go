@@ -8,7 +8,7 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/internal/text/humantime"
 )
 
@@ -124,7 +124,7 @@ func (o Option) longName() string { return cmp.Or(o.long, o.Name) }
 func (t *SendOptions) HasOptions() bool { return *t != SendOptions{Node: t.Node, Topic: t.Topic} }
 
 func (t SendOptions) Group() string {
-	if codec.IsGroup(t.Node) {
+	if protocol.IsGroup(t.Node) {
 		return t.Node
 	}
 	return ""

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol/valid"
 	"github.com/parley-mesh/parley/internal/text/display"
 )
 
@@ -63,7 +63,7 @@ func (o Option) Accept(t *SendOptions, in Syntax) error {
 // CheckBroadcastGroup validates the group that a caller specified for a broadcast. An empty group is an error in
 // every syntax, because it would otherwise select all nodes.
 func CheckBroadcastGroup(group string, in Syntax) error {
-	err := codec.ValidGroup(group)
+	err := valid.Group(group)
 	switch {
 	case err == nil:
 		return nil

@@ -5,7 +5,7 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/internal/text/display"
 )
 
@@ -49,7 +49,7 @@ func Missed(unreached map[string]Failure, alive bool) map[string]Failure {
 
 // IsTarget reports whether a key of an Unreached map is a group or "*" (all nodes), rather than a node name. Such an
 // entry, whose code is CodeNoReply, means that some of the addressed nodes may not have been found.
-func IsTarget(key string) bool { return key == "*" || codec.IsGroup(key) }
+func IsTarget(key string) bool { return key == "*" || protocol.IsGroup(key) }
 
 func CountNodes(unreached map[string]Failure) (count int) {
 	for key := range unreached {

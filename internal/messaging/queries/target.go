@@ -10,6 +10,8 @@ import (
 	"unicode"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol"
+	"github.com/parley-mesh/parley/internal/protocol/valid"
 )
 
 const AllNodes = "*"
@@ -28,12 +30,12 @@ func ParseTarget(text string) (Target, error) {
 	switch {
 	case text == AllNodes:
 		return Target{}, nil
-	case codec.IsGroup(text):
-		return Target{Group: text}, codec.ValidGroup(text)
+	case protocol.IsGroup(text):
+		return Target{Group: text}, valid.Group(text)
 	}
 	var t Target
 	for name := range strings.FieldsFuncSeq(text, func(r rune) bool { return r == ',' || unicode.IsSpace(r) }) {
-		if name == AllNodes || codec.IsGroup(name) {
+		if name == AllNodes || protocol.IsGroup(name) {
 			return Target{}, fmt.Errorf("%.70q cannot be combined with other targets", name)
 		}
 		if err := codec.ValidName(name); err != nil {

@@ -9,11 +9,13 @@ import (
 	"time"
 )
 
-// Limit is a limit and its current usage. It converts to status.Limit, which documents the fields.
+// Limit is a limit and its current usage. parley.LimitUsage documents the fields.
 type Limit struct {
-	Name, Unit string
-	Used, Max  int64
-	Setting    string
+	Name    string `json:"name"`
+	Unit    string `json:"unit,omitempty"`
+	Used    int64  `json:"used"`
+	Max     int64  `json:"max"`
+	Setting string `json:"setting,omitempty"`
 }
 
 func Count(name string, used, most int, setting string) Limit {

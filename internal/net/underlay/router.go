@@ -25,6 +25,14 @@ type Router interface {
 	Share(ln net.Listener) net.Listener
 }
 
+// NodeRouter is the Router of a cluster node.
+type NodeRouter interface {
+	Paths
+	Lineages
+	Inspector
+	Substituter
+}
+
 // Substituter is a Router that closes the connections it has dialed when their route is lost, as after a change of
 // address.
 type Substituter interface {

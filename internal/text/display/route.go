@@ -9,8 +9,8 @@ type Route struct {
 	Via  string             `json:"via,omitempty"`  // the relaying home or member
 }
 
-func RouteTo(router underlay.Router, node string) Route {
-	taken := underlay.PathsOf(router).Route(node)
+func RouteTo(router underlay.Paths, node string) Route {
+	taken := router.Route(node)
 	route := Route{Kind: taken.Kind, Via: taken.Via}
 	if taken.Addr.IsValid() {
 		route.Addr = taken.Addr.String()

@@ -1,12 +1,12 @@
 // Package delivery defines the timeouts and limits on which the sender (package outbox) and the receiver
-// (package inbox) must agree. Package codec defines the messages that they exchange.
+// (package inbox) must agree. Package wirefmt defines the messages that they exchange.
 package delivery
 
 import (
 	"fmt"
 	"time"
 
-	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol/valid"
 )
 
 const (
@@ -46,7 +46,7 @@ func MessagesIn(numbers, ifUnknown uint64) uint64 {
 }
 
 func DisplayName(node string) string {
-	if codec.ValidTarget(node) != nil {
+	if valid.Target(node) != nil {
 		return fmt.Sprintf("%.64q", node)
 	}
 	return node

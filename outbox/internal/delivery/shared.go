@@ -8,7 +8,7 @@ import (
 	"github.com/parley-mesh/parley/codec"
 )
 
-// sharedMarker is not a version of any format in package codec, so a request with it cannot be mistaken for one.
+// sharedMarker is not a version of any format in package wirefmt, so a request with it cannot be mistaken for one.
 const sharedMarker = 0xd1
 
 // SharedHeader precedes every request from the host of a shared outbox to a worker: a job, a result query or a

@@ -9,8 +9,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/outbox/internal/delivery"
 	"github.com/parley-mesh/parley/outbox/internal/store"
@@ -20,15 +20,15 @@ import (
 // Accept processes a batch from the mailbox and returns the encoded reply. If ctx is done before processing starts, the
 // batch has no effect.
 func (b *Inbox) Accept(ctx context.Context, from string, body []byte) ([]byte, error) {
-	batch, err := codec.ParseOutboxBatch(body)
+	batch, err := wirefmt.ParseOutboxBatch(body)
 	if err != nil {
 		b.count(&b.stats.Malformed, 1)
-		return nil, &refusal{codec.StatusMalformed, err}
+		return nil, &refusal{wirefmt.StatusMalformed, err}
 	}
 	key, arrived, sent := watermarkKey(from, batch.Stream), time.Now(), wiring.SentAt(ctx)
 	active, unreported := b.runs.find(key)
 	if active == nil && unreported == nil && b.runs.isClosed() {
-		return nil, &refusal{codec.StatusClosing, store.ErrClosed}
+		return nil, &refusal{wirefmt.StatusClosing, store.ErrClosed}
 	}
 	if batch.Streamed {
 		active = nil // do not wait here for an earlier batch's handler, which is likely to finish soon
@@ -85,7 +85,7 @@ func (b *Inbox) runBatch(ctx context.Context, key string, j *op) (*run, error) {
 			}
 			if slow == nil && ticks >= int(queryHold/delivery.FirstHold) && b.withdraw(j) {
 				b.calls.Done()
-				return nil, &refusal{codec.StatusBusy, fmt.Errorf("%w: the handler is processing messages from other senders", unicast.ErrBusy)}
+				return nil, &refusal{wirefmt.StatusBusy, fmt.Errorf("%w: the handler is processing messages from other senders", unicast.ErrBusy)}
 			}
 		}
 	}
@@ -98,7 +98,7 @@ func (b *Inbox) runBatch(ctx context.Context, key string, j *op) (*run, error) {
 	case slow != nil:
 		return slow, nil
 	default:
-		return nil, &refusal{codec.StatusBusy, err}
+		return nil, &refusal{wirefmt.StatusBusy, err}
 	}
 }
 
@@ -115,19 +115,19 @@ func (g *sharedCommit) batch(j *op) {
 		batch.First, batch.Items = batch.First+1, batch.Items[1:] // just handled, so it must not count as a duplicate
 	}
 	m, found, err := g.watermark(key)
-	j.reply = codec.OutboxReply{Inbox: in.id, Most: in.maxBatchSize()}
+	j.reply = wirefmt.OutboxReply{Inbox: in.id, Most: uint32(in.mailbox.MaxReserved())}
 	if err != nil {
 		if !found { // the file could not be read
 			j.Err = err
 			return
 		}
-		j.reply.Verdict = codec.OutboxDamaged
+		j.reply.Verdict = wirefmt.OutboxDamaged
 		return
 	}
 	var oldest []stream
 	switch {
 	case found:
-	case !in.allowsSome(j.ctx):
+	case !in.mailbox.AllowsSome(j.ctx, "outbox"):
 		// The policy denies this sender every topic, so store no watermark for it. The reply is derived from the
 		// batch alone, and makes the sender dead-letter its messages.
 		j.isDenied = true
@@ -140,12 +140,12 @@ func (g *sharedCommit) batch(j *op) {
 	}
 	defer m.fillReply(&j.reply, batch.Acked)
 	if batch.First > m.last+1 {
-		j.reply.Verdict = codec.OutboxGap
+		j.reply.Verdict = wirefmt.OutboxGap
 		j.parked = j.isFresh() && !slices.Contains(g.stopped, key)
 		return
 	}
 	if !m.isConsistentWith(batch) {
-		j.reply.Verdict = codec.OutboxDiverged
+		j.reply.Verdict = wirefmt.OutboxDiverged
 		return
 	}
 	j.Err = g.gatherOutputs(j, key, m.last)
@@ -182,7 +182,7 @@ func (g *sharedCommit) items(j *op, m *watermark) {
 			return
 		}
 		it := &batch.Items[i]
-		if len(m.skipped) >= codec.MaxOutboxItems || !g.item(j, m, seq, it) {
+		if len(m.skipped) >= wirefmt.MaxOutboxItems || !g.item(j, m, seq, it) {
 			if j.running != nil && j.isFresh() {
 				j.unfinished, j.parked = true, true
 				batch.First, batch.Items = seq, batch.Items[i:]
@@ -194,7 +194,7 @@ func (g *sharedCommit) items(j *op, m *watermark) {
 }
 
 // item handles or skips the item numbered seq. If it returns false, j.reply has the reason.
-func (g *sharedCommit) item(j *op, m *watermark, seq uint64, it *codec.OutboxItem) (settled bool) {
+func (g *sharedCommit) item(j *op, m *watermark, seq uint64, it *wirefmt.OutboxItem) (settled bool) {
 	in := g.inbox
 	if it.Skip > 0 {
 		last := seq + it.Skip - 1
@@ -202,7 +202,7 @@ func (g *sharedCommit) item(j *op, m *watermark, seq uint64, it *codec.OutboxIte
 			return true
 		}
 		count := delivery.MessagesIn(last-m.last, 0)
-		if it.Reason == codec.SkipLost {
+		if it.Reason == wirefmt.SkipLost {
 			count = max(count, 1)
 			g.tally[&in.stats.Missed] += count
 			in.quiet.Error("messages that this inbox had acknowledged are missing: its file was replaced by an older copy, or it evicted its record of their sender",
@@ -223,20 +223,20 @@ func (g *sharedCommit) item(j *op, m *watermark, seq uint64, it *codec.OutboxIte
 	}
 	if err := in.checkPolicy(j.ctx, j.from, it); err != nil || j.isDenied {
 		// Report a failure, so that the message is eventually dead-lettered and stops blocking the queue.
-		j.reply.Verdict, j.reply.Text = codec.OutboxFailed, cmp.Or(err, unicast.ErrForbidden).Error()
+		j.reply.Verdict, j.reply.Text = wirefmt.OutboxFailed, cmp.Or(err, unicast.ErrForbidden).Error()
 		return false
 	}
 	if j.hasFullReply() || !g.handle(j, seq, it) {
 		return false
 	}
 	g.tally[&in.stats.Handled]++
-	m.last, m.at, m.check = seq, seq, codec.OutboxCheck(it)
+	m.last, m.at, m.check = seq, seq, wirefmt.OutboxCheck(it)
 	return true
 }
 
 // If handle returns false, j.reply has any verdict, or j.running is set because the handler continues in the
 // background.
-func (g *sharedCommit) handle(j *op, seq uint64, it *codec.OutboxItem) (handled bool) {
+func (g *sharedCommit) handle(j *op, seq uint64, it *wirefmt.OutboxItem) (handled bool) {
 	b := g.inbox
 	r := &run{key: watermarkKey(j.from, j.batch.Stream), from: j.from, topic: it.Topic, seq: seq, expires: expiryOf(it, j.sent), maxOutput: it.MaxOutput}
 	if _, last := b.runs.find(r.key); last != nil && last.seq == seq && last.result != resultHandled {
@@ -247,7 +247,7 @@ func (g *sharedCommit) handle(j *op, seq uint64, it *codec.OutboxItem) (handled 
 		return false
 	}
 	if err := b.beginRun(context.Background(), r); err != nil {
-		j.setVerdict(codec.OutboxResult{State: codec.AttemptNotBegun, Text: err.Error()})
+		j.setVerdict(wirefmt.OutboxResult{State: wirefmt.AttemptNotBegun, Text: err.Error()})
 		return false
 	}
 
@@ -278,7 +278,7 @@ func (g *sharedCommit) handle(j *op, seq uint64, it *codec.OutboxItem) (handled 
 			close(left)
 			j.running = r
 			r.isDetached.Store(true)
-			check := codec.OutboxCheck(it)
+			check := wirefmt.OutboxCheck(it)
 			go func() { // tracked by runs.handlers
 				b.finishRun(r, b.commitDetached(r, tx, check, <-returned), nil)
 				await.Signal(b.wake) // resume the streamed batches that are parked behind r
@@ -302,17 +302,17 @@ func (g *sharedCommit) handle(j *op, seq uint64, it *codec.OutboxItem) (handled 
 	}
 }
 
-func (j *op) setVerdict(result codec.OutboxResult) {
-	j.reply.Verdict, j.reply.Note, j.reply.Text = codec.OutboxNotNow, result.Note, result.Text
+func (j *op) setVerdict(result wirefmt.OutboxResult) {
+	j.reply.Verdict, j.reply.Note, j.reply.Text = wirefmt.OutboxNotNow, result.Note, result.Text
 	j.reply.Pause = result.Pause
-	if result.State == codec.AttemptFailed {
-		j.reply.Verdict = codec.OutboxFailed
+	if result.State == wirefmt.AttemptFailed {
+		j.reply.Verdict = wirefmt.OutboxFailed
 	}
 }
 
 var errWatermarkMoved = errors.New("the sender's recorded position has changed")
 
-func (b *Inbox) commitDetached(r *run, tx *deferredTx, check uint32, err error) codec.OutboxResult {
+func (b *Inbox) commitDetached(r *run, tx *deferredTx, check uint32, err error) wirefmt.OutboxResult {
 	defer tx.rollback()
 	if err != nil {
 		return b.resultOf(r, err)

@@ -10,11 +10,10 @@ import (
 	"testing"
 	"time"
 
-	"pgregory.net/rapid"
-
-	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/internal/testutil/property"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
+	"pgregory.net/rapid"
 )
 
 // journalInbox is a restartable Inbox with the effects that the model expects.
@@ -79,7 +78,7 @@ func checkJournalInbox(t *testing.T, prop func(*rapid.T, *journalInbox)) {
 // A streamModel records the outcome of each sequence number of a stream.
 type streamModel struct {
 	from    string
-	id      codec.OutboxStream
+	id      wirefmt.OutboxStream
 	last    uint64
 	skipped []uint64
 }
@@ -87,13 +86,13 @@ type streamModel struct {
 func (s *streamModel) body(seq uint64) string { return fmt.Sprint(s.from, "/", s.id[0], "/", seq) }
 
 // drawBatch returns a batch that repeats earlier items, continues the stream, or leaves a gap.
-func (s *streamModel) drawBatch(t *rapid.T) codec.OutboxBatch {
+func (s *streamModel) drawBatch(t *rapid.T) wirefmt.OutboxBatch {
 	first := uint64(max(1, int(s.last)+1-rapid.IntRange(-1, 5).Draw(t, "repeated items")))
-	batch, seq := codec.OutboxBatch{Stream: s.id, Acked: first - 1, First: first}, first
+	batch, seq := wirefmt.OutboxBatch{Stream: s.id, Acked: first - 1, First: first}, first
 	for _, skip := range rapid.SliceOfN(rapid.SampledFrom([]uint64{0, 0, 0, 1, 3}), 1, 5).Draw(t, "items") {
 		item := message(s.body(seq))
 		if skip > 0 {
-			item = codec.OutboxItem{Skip: skip, Reason: codec.SkipGone}
+			item = wirefmt.OutboxItem{Skip: skip, Reason: wirefmt.SkipGone}
 		}
 		batch.Items, seq = append(batch.Items, item), seq+max(skip, 1)
 	}
@@ -101,9 +100,9 @@ func (s *streamModel) drawBatch(t *rapid.T) codec.OutboxBatch {
 }
 
 // apply updates the model with a batch, and returns the expected verdict and effects.
-func (s *streamModel) apply(batch codec.OutboxBatch, failOn string) (_ codec.OutboxVerdict, effects []string) {
+func (s *streamModel) apply(batch wirefmt.OutboxBatch, failOn string) (_ wirefmt.OutboxVerdict, effects []string) {
 	if batch.First > s.last+1 {
-		return codec.OutboxGap, nil
+		return wirefmt.OutboxGap, nil
 	}
 	seq := batch.Acked
 	for _, item := range batch.Items {
@@ -114,14 +113,14 @@ func (s *streamModel) apply(batch codec.OutboxBatch, failOn string) (_ codec.Out
 			case item.Skip > 0:
 				s.skipped = append(s.skipped, seq)
 			case s.body(seq) == failOn:
-				return codec.OutboxFailed, effects
+				return wirefmt.OutboxFailed, effects
 			default:
 				effects = append(effects, s.body(seq))
 			}
 			s.last = max(s.last, seq)
 		}
 	}
-	return codec.OutboxTaken, effects
+	return wirefmt.OutboxTaken, effects
 }
 
 func (s *streamModel) deliver(t *rapid.T, b *journalInbox) {
@@ -135,7 +134,7 @@ func (s *streamModel) deliver(t *rapid.T, b *journalInbox) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	got, err := codec.ParseOutboxReply(answer)
+	got, err := wirefmt.ParseOutboxReply(answer)
 	verdict, effects := s.apply(batch, b.failOn)
 	b.wantEffects = append(b.wantEffects, effects...)
 	if err != nil || got.Verdict != verdict || got.Last != s.last {

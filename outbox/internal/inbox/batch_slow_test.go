@@ -8,7 +8,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 )
 
 // inBothModes runs test in simulated time, for a serial and for a concurrent Inbox.
@@ -24,14 +24,14 @@ func TestRepeatedBatchIsHeldLongerUntilItsHandlerReturns(t *testing.T) {
 		batch := batchAt(1, message("1m"), message("next"))
 		for _, hold := range []time.Duration{1, 2, 4, 8, 16, 20} {
 			got := r.send("front", batch)
-			wantRejection(t, got, codec.StatusBusy)
+			wantRejection(t, got, wirefmt.StatusBusy)
 			wantEqual(t, "hold", got.took, hold*time.Second)
 		}
 		// The sender may have removed the second message during the wait, so that message must not start.
 		got := r.send("front", batch)
-		wantReply(t, got, codec.OutboxTaken, 1)
+		wantReply(t, got, wirefmt.OutboxTaken, 1)
 		wantEqual(t, "last hold", got.took, 9*time.Second)
-		wantReply(t, r.send("front", batch), codec.OutboxTaken, 2)
+		wantReply(t, r.send("front", batch), wirefmt.OutboxTaken, 2)
 		wantEffects(t, r.Inbox, "1m", "next")
 		wantEqual(t, "handled", r.Stats().Handled, 2)
 	})
@@ -42,13 +42,13 @@ func TestFailureOfASlowHandlerIsReportedOnce(t *testing.T) {
 		cfg.HandleTimeout = 10 * time.Second
 		r := newReceiver(t, slowJournal, cfg)
 		batch := batchAt(1, message("1h"))
-		wantRejection(t, r.send("front", batch), codec.StatusBusy)
+		wantRejection(t, r.send("front", batch), wirefmt.StatusBusy)
 		time.Sleep(time.Minute)
-		wantReply(t, r.send("front", batchAt(1)), codec.OutboxTaken, 0)
-		wantReply(t, r.send("front", batchAt(5)), codec.OutboxGap, 0)
-		wantReply(t, r.send("front", batch), codec.OutboxFailed, 0)
+		wantReply(t, r.send("front", batchAt(1)), wirefmt.OutboxTaken, 0)
+		wantReply(t, r.send("front", batchAt(5)), wirefmt.OutboxGap, 0)
+		wantReply(t, r.send("front", batch), wirefmt.OutboxFailed, 0)
 		wantEqual(t, "failures", r.Stats().Failures, 1)
-		wantRejection(t, r.send("front", batch), codec.StatusBusy) // the second attempt is running
+		wantRejection(t, r.send("front", batch), wirefmt.StatusBusy) // the second attempt is running
 	})
 }
 
@@ -65,11 +65,11 @@ func TestSlowHandlerBlocksOtherSendersOnlyWhileItHasTheWorker(t *testing.T) {
 			got := r.send("other", batchAt(1, message("quick")))
 			time.Sleep(time.Minute)
 			if tc.blocks {
-				wantRejection(t, got, codec.StatusBusy)
+				wantRejection(t, got, wirefmt.StatusBusy)
 				wantEqual(t, "wait", got.took, 20*time.Second)
 				wantEffects(t, r.Inbox, "1m")
 			} else {
-				wantReply(t, got, codec.OutboxTaken, 1)
+				wantReply(t, got, wirefmt.OutboxTaken, 1)
 				wantEffects(t, r.Inbox, "quick", "1m")
 			}
 			wantEqual(t, "waiting bytes", r.Stats().Waiting, 0)
@@ -84,7 +84,7 @@ func TestEarlierMessagesAreAcknowledgedWhileASlowOneRuns(t *testing.T) {
 			batch := batchAt(1, message("quick"), message("1m"))
 			batch.Streamed = streamed
 			got := r.send("front", batch)
-			wantReply(t, got, codec.OutboxTaken, 1)
+			wantReply(t, got, wirefmt.OutboxTaken, 1)
 			wantEqual(t, "wait", got.took, wait)
 			wantEffects(t, r.Inbox, "quick")
 		})
@@ -99,7 +99,7 @@ func TestStreamedBatchesContinueAfterEachSlowHandler(t *testing.T) {
 		if got := first(); got.err != nil || got.value.Last < 5 {
 			t.Errorf("got %+v, want an answer after the whole batch", got)
 		}
-		wantReply(t, second, codec.OutboxTaken, 6)
+		wantReply(t, second, wirefmt.OutboxTaken, 6)
 		wantEqual(t, "time", second.took, 210*time.Millisecond)
 		wantEqual(t, "duplicates", r.Stats().Duplicates, 0)
 		wantEffects(t, r.Inbox, "51ms", "52ms", "53ms", "54ms")
@@ -118,7 +118,7 @@ func TestStreamedBatchWaitsAtAGapOnlyIfTheGapCanClose(t *testing.T) {
 			first.ReplyKiB = 1
 			r.send("front", first)
 			got := later()
-			wantEqual(t, "verdict", got.value.Verdict, codec.OutboxGap)
+			wantEqual(t, "verdict", got.value.Verdict, wirefmt.OutboxGap)
 			wantEqual(t, "wait", got.took, want)
 		})
 	}
@@ -133,7 +133,7 @@ func TestSlowHandlerCannotCommitAfterItsSenderWasForgotten(t *testing.T) {
 			t.Fatalf("got %d streams and %v, want 1", n, err)
 		}
 		time.Sleep(time.Minute)
-		wantReply(t, r.send("front", batch), codec.OutboxNotNow, 0)
+		wantReply(t, r.send("front", batch), wirefmt.OutboxNotNow, 0)
 		wantEffects(t, r.Inbox)
 	})
 }
@@ -144,10 +144,10 @@ func TestSlowHandlerCannotCommitPastALostMessage(t *testing.T) {
 		r := newReceiver(t, slowJournal, Config{Concurrent: true})
 		r.send("front", batchAt(1, message("first")))
 		r.breakDisk()
-		wantRejection(t, r.send("front", batchAt(2, message("lost"), message("1m"))), codec.StatusBusy)
+		wantRejection(t, r.send("front", batchAt(2, message("lost"), message("1m"))), wirefmt.StatusBusy)
 		r.repairDisk()
 		time.Sleep(2 * time.Minute)
-		wantReply(t, r.send("front", batchAt(2)), codec.OutboxTaken, 1)
+		wantReply(t, r.send("front", batchAt(2)), wirefmt.OutboxTaken, 1)
 		wantEffects(t, r.Inbox, "first")
 	})
 }

@@ -8,7 +8,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/outbox/internal/delivery"
 	"github.com/parley-mesh/parley/outbox/internal/store"
 )
@@ -17,12 +17,12 @@ import (
 // It records the sequence number up to which the messages are settled, that is, handled or skipped. It is committed
 // in the same transaction as the handler's writes.
 type watermark struct {
-	last    uint64              // all items up to this one are settled
-	at      uint64              // sequence number of the last item that was handled, or 0
-	check   uint32              // checksum of the item numbered at; see codec.OutboxCheck
-	skipped []codec.OutboxRange // skipped ranges that the sender has not acknowledged, plus up to KeptSkips that it has
-	used    time.Time           // system time of the last write; zero in older files
-	trimmed bool                // trim has dropped ranges from skipped
+	last    uint64                // all items up to this one are settled
+	at      uint64                // sequence number of the last item that was handled, or 0
+	check   uint32                // checksum of the item numbered at; see wirefmt.OutboxCheck
+	skipped []wirefmt.OutboxRange // skipped ranges that the sender has not acknowledged, plus up to KeptSkips that it has
+	used    time.Time             // system time of the last write; zero in older files
+	trimmed bool                  // trim has dropped ranges from skipped
 }
 
 const watermarkSize = 8 + 8 + 4
@@ -33,7 +33,7 @@ const watermarkSize = 8 + 8 + 4
 //
 // A restore is also detected if b.Acked precedes skipped ranges that have been trimmed. A reply would wrongly report
 // the messages in those ranges as handled.
-func (m *watermark) isConsistentWith(b *codec.OutboxBatch) bool {
+func (m *watermark) isConsistentWith(b *wirefmt.OutboxBatch) bool {
 	if m.trimmed && m.skipsUpTo(b.Acked) == 0 {
 		return false
 	}
@@ -41,7 +41,7 @@ func (m *watermark) isConsistentWith(b *codec.OutboxBatch) bool {
 	for i := range b.Items {
 		it := &b.Items[i]
 		if it.Skip == 0 && seq == m.at {
-			return codec.OutboxCheck(it) == m.check
+			return wirefmt.OutboxCheck(it) == m.check
 		}
 		seq += max(it.Skip, 1)
 		if seq > m.at {
@@ -51,10 +51,10 @@ func (m *watermark) isConsistentWith(b *codec.OutboxBatch) bool {
 	return true
 }
 
-func (m *watermark) fillReply(r *codec.OutboxReply, acked uint64) {
+func (m *watermark) fillReply(r *wirefmt.OutboxReply, acked uint64) {
 	r.Last, r.Skipped = m.last, nil
 	for _, s := range m.skipped[m.skipsUpTo(acked):] {
-		r.Skipped = append(r.Skipped, codec.OutboxRange{From: max(s.From, acked+1), To: s.To})
+		r.Skipped = append(r.Skipped, wirefmt.OutboxRange{From: max(s.From, acked+1), To: s.To})
 	}
 	if m.at == m.last {
 		r.Check = m.check
@@ -62,7 +62,7 @@ func (m *watermark) fillReply(r *codec.OutboxReply, acked uint64) {
 }
 
 // watermarkKey returns the key of a stream: the sender's name, a zero byte and the stream ID.
-func watermarkKey(from string, stream codec.OutboxStream) string {
+func watermarkKey(from string, stream wirefmt.OutboxStream) string {
 	return from + "\x00" + string(stream[:])
 }
 
@@ -89,7 +89,7 @@ func decodeWatermark(key string, value []byte) (m watermark, err error) {
 	}
 	m.last, m.at, m.check = binary.BigEndian.Uint64(b), binary.BigEndian.Uint64(b[8:]), binary.BigEndian.Uint32(b[16:])
 	for b = b[watermarkSize:]; len(b) >= 16; b = b[16:] {
-		m.skipped = append(m.skipped, codec.OutboxRange{From: binary.BigEndian.Uint64(b), To: binary.BigEndian.Uint64(b[8:])})
+		m.skipped = append(m.skipped, wirefmt.OutboxRange{From: binary.BigEndian.Uint64(b), To: binary.BigEndian.Uint64(b[8:])})
 	}
 	if len(b) >= 8 {
 		m.used, m.trimmed = time.Unix(0, int64(binary.BigEndian.Uint64(b))), len(b) > 8
@@ -121,7 +121,7 @@ func (m *watermark) skip(last uint64) {
 	if n := len(m.skipped); n > 0 && m.skipped[n-1].To == m.last {
 		m.skipped[n-1].To = last
 	} else {
-		m.skipped = append(m.skipped, codec.OutboxRange{From: first, To: last})
+		m.skipped = append(m.skipped, wirefmt.OutboxRange{From: first, To: last})
 	}
 	m.last = last
 }

@@ -6,33 +6,32 @@ import (
 	"testing/synctest"
 	"time"
 
-	"go.etcd.io/bbolt"
-
-	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/outbox/internal/store"
+	"go.etcd.io/bbolt"
 )
 
 // sendBatch delivers items to b as the outbox of node from would. The first item has number 1.
-func sendBatch(t *testing.T, b *Inbox, from string, stream codec.OutboxStream, items ...codec.OutboxItem) (codec.OutboxReply, error) {
+func sendBatch(t *testing.T, b *Inbox, from string, stream wirefmt.OutboxStream, items ...wirefmt.OutboxItem) (wirefmt.OutboxReply, error) {
 	t.Helper()
-	batch := codec.OutboxBatch{Stream: stream, First: 1, Items: items}
+	batch := wirefmt.OutboxBatch{Stream: stream, First: 1, Items: items}
 	body, err := batch.Append(nil)
 	if err != nil {
 		t.Fatal(err)
 	}
 	answer, err := b.Accept(t.Context(), from, body)
 	if err != nil {
-		return codec.OutboxReply{}, err
+		return wirefmt.OutboxReply{}, err
 	}
-	reply, err := codec.ParseOutboxReply(answer)
+	reply, err := wirefmt.ParseOutboxReply(answer)
 	if err != nil {
 		t.Fatal(err)
 	}
 	return reply, nil
 }
 
-func message(body string) codec.OutboxItem {
-	return codec.OutboxItem{Put: time.UnixMilli(1), Topic: "topic", Body: []byte(body)}
+func message(body string) wirefmt.OutboxItem {
+	return wirefmt.OutboxItem{Put: time.UnixMilli(1), Topic: "topic", Body: []byte(body)}
 }
 
 func openWithMaxStreams(t *testing.T, dir string, streams int) *Inbox {
@@ -49,10 +48,10 @@ func TestOneSenderCannotEvictOthersStreams(t *testing.T) {
 	if _, err := sendBatch(t, b, "honest", honest, message("1")); err != nil {
 		t.Fatal(err)
 	}
-	var last codec.OutboxStream
+	var last wirefmt.OutboxStream
 	for i := range 5 * maxSenderStreams {
 		last = newStream()
-		item := codec.OutboxItem{Skip: 1, Reason: codec.SkipGone}
+		item := wirefmt.OutboxItem{Skip: 1, Reason: wirefmt.SkipGone}
 		if i == 5*maxSenderStreams-1 {
 			item = message("of mallory")
 		}
@@ -61,7 +60,7 @@ func TestOneSenderCannotEvictOthersStreams(t *testing.T) {
 		}
 	}
 	for range 2 {
-		for from, stream := range map[string]codec.OutboxStream{"honest": honest, "mallory": last} {
+		for from, stream := range map[string]wirefmt.OutboxStream{"honest": honest, "mallory": last} {
 			if _, err := sendBatch(t, b, from, stream, message(map[string]string{"honest": "1", "mallory": "of mallory"}[from])); err != nil {
 				t.Error(err)
 			}
@@ -84,7 +83,7 @@ func TestIdleStreamsAreEvicted(t *testing.T) {
 	const maxStreams = 32
 	dir := t.TempDir()
 	b := openWithMaxStreams(t, dir, maxStreams)
-	var streams []codec.OutboxStream
+	var streams []wirefmt.OutboxStream
 	for i := range maxStreams {
 		streams = append(streams, newStream())
 		if _, err := sendBatch(t, b, fmt.Sprint("node", i), streams[i], message("x")); err != nil {
@@ -144,10 +143,10 @@ func TestStreamIsEvictedOnlyAfterAnHourAndAtMostOnceAMinute(t *testing.T) {
 		r.send("old", batch)
 		for _, sleep := range []time.Duration{time.Hour, time.Minute - 1} {
 			time.Sleep(sleep)
-			wantRejection(t, r.send("new", batch), codec.StatusBusy)
+			wantRejection(t, r.send("new", batch), wirefmt.StatusBusy)
 		}
 		time.Sleep(time.Nanosecond)
-		wantReply(t, r.send("new", batch), codec.OutboxTaken, 1)
+		wantReply(t, r.send("new", batch), wirefmt.OutboxTaken, 1)
 		wantEqual(t, "streams", r.Stats().Streams, 1)
 	})
 }

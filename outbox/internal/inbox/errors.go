@@ -3,7 +3,7 @@ package inbox
 import (
 	"errors"
 
-	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 )
 
 // Package outbox exports these errors, and documents them.
@@ -18,10 +18,10 @@ var (
 var errTemporary = errors.New("the receiver has no data directory, so a write to its inbox would be lost at the next restart; set Config.DataDir")
 
 type refusal struct {
-	status codec.Status
+	status wirefmt.Status
 	err    error
 }
 
-func (r *refusal) Error() string             { return r.err.Error() }
-func (r *refusal) Unwrap() error             { return r.err }
-func (r *refusal) ReplyStatus() codec.Status { return r.status }
+func (r *refusal) Error() string               { return r.err.Error() }
+func (r *refusal) Unwrap() error               { return r.err }
+func (r *refusal) ReplyStatus() wirefmt.Status { return r.status }

@@ -7,8 +7,8 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/protocol"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/outbox/internal/delivery"
 	"github.com/parley-mesh/parley/unicast"
 )
@@ -19,7 +19,7 @@ const (
 	maxEvicted   = 4096 // size limit of groupMember.evicted; once it is reached, all senders count as evicted
 )
 
-var resultNotAccepted = codec.OutboxResult{State: codec.AttemptNotBegun, Text: "it did not accept the message"}
+var resultNotAccepted = wirefmt.OutboxResult{State: wirefmt.AttemptNotBegun, Text: "it did not accept the message"}
 
 // groupMember is the part of an Inbox that handles messages for groups.
 //
@@ -27,7 +27,6 @@ var resultNotAccepted = codec.OutboxResult{State: codec.AttemptNotBegun, Text: "
 // addressed to one instance, so a late copy cannot run after a restart.
 type groupMember struct {
 	*Inbox
-	limits   groupMailbox
 	instance uint64
 	slots    *unicast.Slots // used if the handler has no slots for the topic
 	reopened bool           // an earlier Inbox of this instance may have started jobs
@@ -40,7 +39,7 @@ type groupMember struct {
 
 	attempts sync.Mutex
 	running  map[string]chan struct{} // by receiptKey; nil until the sender queries the job, and closed when it ends
-	results  map[attemptKey]codec.OutboxResult
+	results  map[attemptKey]wirefmt.OutboxResult
 	order    map[resultClass][]attemptKey // keys of results, oldest first
 	evicted  map[string]bool              // senders that have had a result or receipt evicted; see mayHaveForgotten
 }
@@ -57,45 +56,39 @@ type resultClass struct {
 	closedByQuery bool
 }
 
-func newGroupMember(b *Inbox, limits groupMailbox, instance uint64) *groupMember {
+func newGroupMember(b *Inbox, instance uint64) *groupMember {
 	fence, reopened := fenceOf(b.name, instance)
 	return &groupMember{
-		Inbox: b, limits: limits, instance: instance, slots: unicast.NewSlots(1), isolation: newIsolation(b.cfg.Isolator),
-		running: make(map[string]chan struct{}), results: make(map[attemptKey]codec.OutboxResult),
+		Inbox: b, instance: instance, slots: unicast.NewSlots(1), isolation: newIsolation(b.cfg.Isolator),
+		running: make(map[string]chan struct{}), results: make(map[attemptKey]wirefmt.OutboxResult),
 		order: make(map[resultClass][]attemptKey), evicted: make(map[string]bool), fence: fence, reopened: reopened,
 	}
 }
 
 func (b *Inbox) serveGroups() error {
-	limits, node := b.deps.groups, b.deps.node
-	if limits == nil || node == nil {
-		return nil
-	}
-	m := newGroupMember(b, limits, node.Instance())
+	m := newGroupMember(b, b.node.Instance())
 	if b.cfg.Concurrent {
 		m.slots.Resize(defaultSlots)
 	}
 	err := b.mailbox.Reserve(protocol.TopicOutboxServed, func(context.Context, string, []byte) ([]byte, error) {
-		return nil, &refusal{codec.StatusNoHandler, unicast.ErrNoListener}
+		return nil, &refusal{wirefmt.StatusNoHandler, unicast.ErrNoListener}
 	})
 	m.reopened = m.reopened || err != nil
-	limits.ReserveSlots(protocol.TopicOutboxJob, m, m.startJob)
+	b.mailbox.ReserveSlots(protocol.TopicOutboxJob, m, m.startJob)
 	return errors.Join(b.mailbox.Reserve(protocol.TopicOutboxResult, m.answerQuery), b.mailbox.Reserve(protocol.TopicOutboxJob, m.acceptJob))
 }
 
 func (b *Inbox) stopServingGroups() {
-	if limits := b.deps.groups; limits != nil {
-		_ = b.mailbox.Reserve(protocol.TopicOutboxJob, nil)
-		_ = b.mailbox.Reserve(protocol.TopicOutboxResult, nil)
-		limits.ReserveSlots(protocol.TopicOutboxJob, nil, nil)
-	}
+	_ = b.mailbox.Reserve(protocol.TopicOutboxJob, nil)
+	_ = b.mailbox.Reserve(protocol.TopicOutboxResult, nil)
+	b.mailbox.ReserveSlots(protocol.TopicOutboxJob, nil, nil)
 }
 
 func (m *groupMember) Slots(group, topic string) *unicast.Slots {
 	if m.isolation.workers.IsReserved(group, topic) {
 		return m.isolation.noSlots
 	}
-	if s := m.limits.Slots(group, topic); s != nil && m.cfg.Concurrent {
+	if s := m.mailbox.Slots(group, topic); s != nil && m.cfg.Concurrent {
 		return s
 	}
 	return m.slots
@@ -103,7 +96,7 @@ func (m *groupMember) Slots(group, topic string) *unicast.Slots {
 
 // begin registers a job, after which the caller must call end. It returns false if the message is already being
 // handled, or if this attempt has already finished or been closed by a query.
-func (m *groupMember) begin(from string, j *codec.OutboxJob) bool {
+func (m *groupMember) begin(from string, j *wirefmt.OutboxJob) bool {
 	key := receiptKey(from, j.ID)
 	m.attempts.Lock()
 	defer m.attempts.Unlock()
@@ -119,11 +112,11 @@ func (m *groupMember) begin(from string, j *codec.OutboxJob) bool {
 }
 
 // end unregisters a job. If it has been queried, its sender no longer waits for the original call.
-func (m *groupMember) end(from string, j *codec.OutboxJob, result codec.OutboxResult) (queried bool) {
+func (m *groupMember) end(from string, j *wirefmt.OutboxJob, result wirefmt.OutboxResult) (queried bool) {
 	key := receiptKey(from, j.ID)
 	m.attempts.Lock()
 	defer m.attempts.Unlock()
-	if result.State == codec.AttemptFailed || result.State == codec.AttemptLost || result.Pause > 0 {
+	if result.State == wirefmt.AttemptFailed || result.State == wirefmt.AttemptLost || result.Pause > 0 {
 		m.rememberLocked(attemptKey{from, j.Attempt}, result, false)
 	}
 	done := m.running[key]
@@ -135,7 +128,7 @@ func (m *groupMember) end(from string, j *codec.OutboxJob, result codec.OutboxRe
 }
 
 // m.attempts is held.
-func (m *groupMember) rememberLocked(attempt attemptKey, result codec.OutboxResult, closedByQuery bool) {
+func (m *groupMember) rememberLocked(attempt attemptKey, result wirefmt.OutboxResult, closedByQuery bool) {
 	if len(m.results) == maxResults {
 		m.evictResultLocked()
 	}
@@ -176,17 +169,17 @@ func (m *groupMember) answerQuery(ctx context.Context, peer string, body []byte)
 		return nil, err
 	}
 	from := src.sender
-	j, err := codec.ParseOutboxJob(body)
+	j, err := wirefmt.ParseOutboxJob(body)
 	if err != nil {
 		m.count(&m.stats.Malformed, 1)
-		return nil, &refusal{codec.StatusMalformed, err}
+		return nil, &refusal{wirefmt.StatusMalformed, err}
 	}
-	if !m.allowsSome(ctx) {
-		return nil, &refusal{codec.StatusForbidden, unicast.ErrForbidden}
+	if !m.mailbox.AllowsSome(ctx, "outbox") {
+		return nil, &refusal{wirefmt.StatusForbidden, unicast.ErrForbidden}
 	}
 	ctx, cancel := context.WithTimeout(ctx, queryHold)
 	defer cancel()
-	pending := codec.OutboxResult{State: codec.AttemptPending}.Append(nil)
+	pending := wirefmt.OutboxResult{State: wirefmt.AttemptPending}.Append(nil)
 	result, running := m.closeAttempt(from, &j)
 	for running != nil {
 		select {
@@ -199,7 +192,7 @@ func (m *groupMember) answerQuery(ctx context.Context, peer string, body []byte)
 	key := receiptKey(from, j.ID)
 	var found, stopped bool
 	var output []byte
-	if result.Note != codec.NoteStopped { // skip the lookup after a shutdown, because the handler may still be blocking writes
+	if result.Note != wirefmt.NoteStopped { // skip the lookup after a shutdown, because the handler may still be blocking writes
 		err = m.Update(ctx, func(tx *Tx) error { // use Update, so that the values read are known to be synced
 			found = tx.Get(receiptBucket, []byte(key)) != nil
 			output = tx.Get(outputBucket, []byte(outputKey(key, 0)))
@@ -218,10 +211,10 @@ func (m *groupMember) answerQuery(ctx context.Context, peer string, body []byte)
 	case stopped:
 		result = resultStopped
 	case result == resultNotAccepted && m.mayHaveForgotten(from): // check after the lookup, since an eviction can happen at any time
-		result = codec.OutboxResult{State: codec.AttemptLost, Text: "it has no record of the message"}
+		result = wirefmt.OutboxResult{State: wirefmt.AttemptLost, Text: "it has no record of the message"}
 	}
 	m.runs.markReported(ctx, key)
-	result.Most = m.maxBatchSize()
+	result.Most = uint32(m.mailbox.MaxReserved())
 	return result.Append(nil), nil
 }
 
@@ -234,7 +227,7 @@ func (m *groupMember) mayHaveForgotten(sender string) bool {
 
 // closeAttempt returns the result of an attempt that has no receipt, and prevents its job from starting later. If the
 // message is still being handled, it instead returns a channel to wait on.
-func (m *groupMember) closeAttempt(from string, j *codec.OutboxJob) (codec.OutboxResult, <-chan struct{}) {
+func (m *groupMember) closeAttempt(from string, j *wirefmt.OutboxJob) (wirefmt.OutboxResult, <-chan struct{}) {
 	m.attempts.Lock()
 	defer m.attempts.Unlock()
 	attempt := attemptKey{from, j.Attempt}
@@ -249,7 +242,7 @@ func (m *groupMember) closeAttempt(from string, j *codec.OutboxJob) (codec.Outbo
 	case known:
 		return result, nil
 	case j.Instance != m.instance:
-		result = codec.OutboxResult{State: codec.AttemptLost, Text: "it restarted and has no record of the message"}
+		result = wirefmt.OutboxResult{State: wirefmt.AttemptLost, Text: "it restarted and has no record of the message"}
 	default:
 		result = resultNotAccepted
 	}

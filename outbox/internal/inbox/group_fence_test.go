@@ -4,8 +4,8 @@ import (
 	"maps"
 	"testing"
 
-	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/protocol"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 )
 
 func sharedAttempt(number uint64) attemptKey { return attemptKey{protocol.SharedSender, number} }
@@ -47,10 +47,10 @@ func TestFenceIsBounded(t *testing.T) {
 // A program can replace both the Inbox and the mailbox of a running node.
 func TestNewMailboxDoesNotDenyAnEarlierAttempt(t *testing.T) {
 	first := testMember(t, new(fakeNode))
-	job := codec.OutboxJob{Attempt: 7}
+	job := wirefmt.OutboxJob{Attempt: 7}
 	first.begin("front", &job)
-	second := newGroupMember(first.Inbox, nil, first.instance)
-	if state := stateAt(t, second, "front", job); state != codec.AttemptLost {
+	second := newGroupMember(first.Inbox, first.instance)
+	if state := stateAt(t, second, "front", job); state != wirefmt.AttemptLost {
 		t.Errorf("an attempt that has started has state %d, want AttemptLost", state)
 	}
 }

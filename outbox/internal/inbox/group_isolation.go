@@ -8,9 +8,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/limit/timeout"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/outbox/internal/delivery"
 	"github.com/parley-mesh/parley/unicast"
@@ -60,8 +59,8 @@ func newIsolation(workers wiring.Isolator) *isolation {
 }
 
 // runJob returns an ErrNotNow if the job may not start yet.
-func (m *groupMember) runJob(r *run, tx *Tx, msg Message, j *codec.OutboxJob) error {
-	isolated := friend.Of(j).Isolated
+func (m *groupMember) runJob(r *run, tx *Tx, msg Message, j *wirefmt.OutboxJob) error {
+	isolated := j.Isolated
 	if isolated {
 		release, err := m.awaitWorker(r, &msg)
 		if errors.Is(err, wiring.ErrWorkerSurvived) {
@@ -73,7 +72,7 @@ func (m *groupMember) runJob(r *run, tx *Tx, msg Message, j *codec.OutboxJob) er
 		release = sync.OnceFunc(release)
 		defer release()
 		defer context.AfterFunc(r.ctx, release)() // a handler that ignores its timeout must not keep the worker
-		if !friend.Of(j).Strict {
+		if !j.Strict {
 			defer time.AfterFunc(delivery.IsolationLimit, release).Stop()
 		}
 		if m.runs.isClosed() {

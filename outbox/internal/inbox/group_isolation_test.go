@@ -8,15 +8,14 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/internal/friend"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/unicast"
 )
 
-func isolatedJob(number byte, body string) *codec.OutboxJob {
+func isolatedJob(number byte, body string) *wirefmt.OutboxJob {
 	job := newJob(number, body)
-	friend.Of(job).Isolated = true
+	job.Isolated = true
 	return job
 }
 
@@ -42,14 +41,14 @@ func TestIsolatedJobRunsAlone(t *testing.T) {
 		isolated := r.startJob(group, isolatedJob(2, "5s"))
 		for range 2 { // while the job waits, and while it runs
 			wantEqual(t, "reserved", r.isReserved(), true)
-			wantRejection(t, r.dispatch(group, newJob(3, "other")), codec.StatusBusy)
-			wantRejection(t, r.dispatch(group, isolatedJob(4, "other")), codec.StatusBusy)
+			wantRejection(t, r.dispatch(group, newJob(3, "other")), wirefmt.StatusBusy)
+			wantRejection(t, r.dispatch(group, isolatedJob(4, "other")), wirefmt.StatusBusy)
 			time.Sleep(11 * time.Second)
 		}
 		got := isolated()
-		wantState(t, got, codec.AttemptHandled) // the wait does not count toward the timeout
+		wantState(t, got, wirefmt.AttemptHandled) // the wait does not count toward the timeout
 		wantEqual(t, "time", got.took, 15*time.Second)
-		wantState(t, r.dispatch(group, newJob(3, "other")), codec.AttemptHandled)
+		wantState(t, r.dispatch(group, newJob(3, "other")), wirefmt.AttemptHandled)
 		wantEffects(t, r.Inbox, "10s", "5s", "other")
 	})
 }
@@ -62,7 +61,7 @@ func TestOnlyStrictIsolationLastsUntilTheTimeout(t *testing.T) {
 				return nil
 			}, Config{Concurrent: true, GroupTimeout: time.Minute})
 			job := isolatedJob(1, "")
-			friend.Of(job).Strict = strict
+			job.Strict = strict
 			result := r.startJob(groupContext(t), job)
 			time.Sleep(limit - time.Millisecond)
 			wantEqual(t, "reserved before the limit", r.isReserved(), true)
@@ -104,7 +103,7 @@ func TestIsolatedJobDoesNotStartIfItsWaitIsDisturbed(t *testing.T) {
 			r.startJob(group, newJob(1, "10s"))
 			result := r.startJob(group, isolatedJob(2, "isolated"))
 			disturb(r)
-			wantRejection(t, result(), codec.StatusNoHandler)
+			wantRejection(t, result(), wirefmt.StatusNoHandler)
 			wantEqual(t, "reserved", r.isReserved(), false)
 		})
 	}
@@ -127,7 +126,7 @@ func TestDelayEndsTheIsolationOfAJobThatDidNotCrash(t *testing.T) {
 				Config{Isolator: isolatorFunc(func(context.Context) error { return tc.worker })})
 			got := r.dispatch(groupContext(t), isolatedJob(1, ""))
 			wantEqual(t, "pause", got.value.Pause, tc.pause)
-			wantEqual(t, "busy", got.status() == codec.StatusBusy, tc.pause == 0)
+			wantEqual(t, "busy", got.status() == wirefmt.StatusBusy, tc.pause == 0)
 		})
 	}
 }
@@ -170,7 +169,7 @@ func TestWorkerResumesIfItsJobsDoNotFinishInTime(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r, group := newReceiver(t, slowJournal, Config{Concurrent: true}), groupContext(t)
 		r.startJob(group, newJob(1, "10m"))
-		wantRejection(t, r.dispatch(group, isolatedJob(2, "")), codec.StatusNoHandler)
+		wantRejection(t, r.dispatch(group, isolatedJob(2, "")), wirefmt.StatusNoHandler)
 		wantEqual(t, "reserved", r.isReserved(), false)
 		wantEqual(t, "streaks in the status report", len(r.node.streaks.Streaks()), 0)
 	})
@@ -180,12 +179,12 @@ func TestTwoAttemptsOfALineageDoNotOverlap(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r, group := newReceiver(t, slowJournal, Config{Concurrent: true}), groupContext(t)
 		first := r.startJob(group, newJob(1, "10s"))
-		retries := []*codec.OutboxJob{newJob(1, "retry"), isolatedJob(1, "retry")}
+		retries := []*wirefmt.OutboxJob{newJob(1, "retry"), isolatedJob(1, "retry")}
 		for _, retry := range retries {
 			retry.ID[15] = 1
-			wantRejection(t, r.dispatch(group, retry), codec.StatusNoHandler)
+			wantRejection(t, r.dispatch(group, retry), wirefmt.StatusNoHandler)
 		}
 		first()
-		wantState(t, r.dispatch(group, retries[0]), codec.AttemptHandled)
+		wantState(t, r.dispatch(group, retries[0]), wirefmt.AttemptHandled)
 	})
 }

@@ -5,8 +5,8 @@ import (
 	"errors"
 	"time"
 
-	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/net/flush"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/outbox/internal/delivery"
@@ -20,7 +20,7 @@ var (
 	errStaleAttempt  = errors.New("the job arrived too long after it was assigned")
 )
 
-var resultPending = codec.OutboxResult{State: codec.AttemptPending}
+var resultPending = wirefmt.OutboxResult{State: wirefmt.AttemptPending}
 
 // A job is a group job from its arrival until it is answered. It has a goroutine only until its handler returns. The
 // worker then commits its receipt and answers it, together with the other jobs of that commit.
@@ -29,7 +29,7 @@ type job struct {
 	call   context.Context
 	answer func(reply []byte, err error, b *flush.Batch)
 
-	codec.OutboxJob
+	wirefmt.OutboxJob
 	src     source
 	group   string
 	key     string // the receiptKey
@@ -40,14 +40,14 @@ type job struct {
 
 	// These fields are set when the handler returns. A run that a shutdown has abandoned must not read them.
 	handlerErr error
-	output     *codec.OutboxOutput
+	output     *wirefmt.OutboxOutput
 }
 
 // startJob handles a group job in the slot that the mailbox has acquired for it. The job continues after ctx is done,
 // because the sender will query the result.
 func (m *groupMember) startJob(ctx context.Context, peer string, body []byte, answer func([]byte, error, *flush.Batch)) {
 	if !m.beginCall() {
-		answer(nil, &refusal{codec.StatusClosing, store.ErrClosed}, nil)
+		answer(nil, &refusal{wirefmt.StatusClosing, store.ErrClosed}, nil)
 		return
 	}
 	j := &job{groupMember: m, call: ctx, answer: answer}
@@ -72,7 +72,7 @@ func (j *job) serve(peer string, body []byte) {
 	case j.begin(j.src.sender, &j.OutboxJob):
 		j.handle()
 	case j.fence.state(j.attempt) == attemptStale:
-		j.reply(nil, &refusal{codec.StatusBusy, errStaleAttempt}, nil) // a current leader will reassign the job
+		j.reply(nil, &refusal{wirefmt.StatusBusy, errStaleAttempt}, nil) // a current leader will reassign the job
 	default:
 		j.reply(resultPending.Append(nil), nil, nil)
 	}
@@ -89,13 +89,13 @@ func (j *job) parse(peer string, body []byte) (err error) {
 		return err
 	}
 	j.group = wiring.OriginOf(j.call).Group
-	j.OutboxJob, err = codec.ParseOutboxJob(body)
+	j.OutboxJob, err = wirefmt.ParseOutboxJob(body)
 	if err == nil && (j.Item == nil || j.group == "") {
 		err = errors.New("a job needs a message and a group")
 	}
 	if err != nil {
 		j.count(&j.stats.Malformed, 1)
-		return &refusal{codec.StatusMalformed, err}
+		return &refusal{wirefmt.StatusMalformed, err}
 	}
 	if err := j.checkJobPolicy(j.call, j.src, j.Item); err != nil {
 		return err
@@ -103,7 +103,7 @@ func (j *job) parse(peer string, body []byte) (err error) {
 	if j.src.isShared() && j.Instance != 0 && j.Instance != j.instance {
 		// A deposed leader can send a job that its successor has already delivered. Only the instance that the job was
 		// assigned to can detect that, so reject the job here. A current leader will reassign it.
-		return &refusal{codec.StatusBusy, errOtherInstance}
+		return &refusal{wirefmt.StatusBusy, errOtherInstance}
 	}
 	j.key, j.attempt = receiptKey(j.src.sender, j.ID), attemptKey{j.src.sender, j.Attempt}
 	return nil
@@ -120,7 +120,7 @@ func (j *job) handle() {
 	j.tx = j.deferredTx()
 	if err := j.start(); err != nil {
 		j.tx.rollback()
-		j.conclude(codec.OutboxResult{State: codec.AttemptNotBegun, Text: err.Error()}, false, nil)
+		j.conclude(wirefmt.OutboxResult{State: wirefmt.AttemptNotBegun, Text: err.Error()}, false, nil)
 		return
 	}
 	msg := newMessage(delivery.OriginName(j.src.origin), j.ID, j.Seq, j.Item)
@@ -168,16 +168,16 @@ func (j *job) runEnded(replies *flush.Batch) {
 	if result == resultHandled {
 		result.Output = j.output
 	}
-	j.conclude(result, result.State == codec.AttemptNotBegun && errors.Is(j.handlerErr, unicast.ErrBusy), replies)
+	j.conclude(result, result.State == wirefmt.AttemptNotBegun && errors.Is(j.handlerErr, unicast.ErrBusy), replies)
 }
 
 // conclude answers a job that has begun. busy is true if the handler turned out to have no free slot for it.
-func (j *job) conclude(result codec.OutboxResult, busy bool, replies *flush.Batch) {
+func (j *job) conclude(result wirefmt.OutboxResult, busy bool, replies *flush.Batch) {
 	queried := j.end(j.src.sender, &j.OutboxJob, result)
-	if result.State == codec.AttemptLost && result.Note != codec.NoteStopped && !delivery.IsUnreported(result.Text) {
-		result.State = codec.AttemptPending // a failed commit may still have reached the disk, so make the sender query
+	if result.State == wirefmt.AttemptLost && result.Note != wirefmt.NoteStopped && !delivery.IsUnreported(result.Text) {
+		result.State = wirefmt.AttemptPending // a failed commit may still have reached the disk, so make the sender query
 	}
-	if result.State != codec.AttemptPending && !queried {
+	if result.State != wirefmt.AttemptPending && !queried {
 		j.runs.markReported(j.call, j.key)
 	}
 	if err := refusalOf(result, busy); err != nil {
@@ -188,16 +188,16 @@ func (j *job) conclude(result codec.OutboxResult, busy bool, replies *flush.Batc
 }
 
 // refusalOf returns an error if result says something about this member, rather than only about the job.
-func refusalOf(result codec.OutboxResult, busy bool) error {
+func refusalOf(result wirefmt.OutboxResult, busy bool) error {
 	switch {
-	case result.State == codec.AttemptFailed && result.Note != codec.NoteNever:
+	case result.State == wirefmt.AttemptFailed && result.Note != wirefmt.NoteNever:
 		// Senders back off from a member that keeps failing.
-		return &refusal{codec.StatusHandlerError, errors.New(result.Text)}
-	case result.State != codec.AttemptNotBegun || result.Pause > 0: // a delay applies to all members
+		return &refusal{wirefmt.StatusHandlerError, errors.New(result.Text)}
+	case result.State != wirefmt.AttemptNotBegun || result.Pause > 0: // a delay applies to all members
 		return nil
 	case busy:
-		return &refusal{codec.StatusBusy, errNoFreeSlot}
+		return &refusal{wirefmt.StatusBusy, errNoFreeSlot}
 	}
 	// The sender tries the other members, and then backs off.
-	return &refusal{codec.StatusNoHandler, errors.New(result.Text)}
+	return &refusal{wirefmt.StatusNoHandler, errors.New(result.Text)}
 }

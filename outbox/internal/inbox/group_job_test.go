@@ -9,23 +9,22 @@ import (
 	"testing/synctest"
 	"time"
 
-	"go.etcd.io/bbolt"
-
-	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/unicast"
+	"go.etcd.io/bbolt"
 )
 
 func TestQueryWaitsForARunningJob(t *testing.T) {
 	inBothModes(t, func(t *testing.T, cfg Config) {
 		r, group, job := newReceiver(t, slowJournal, cfg), groupContext(t), newJob(1, "30s")
 		r.startJob(group, job)
-		wantState(t, r.dispatch(group, job), codec.AttemptPending)
+		wantState(t, r.dispatch(group, job), wirefmt.AttemptPending)
 		got := r.query(job)
-		wantState(t, got, codec.AttemptPending)
+		wantState(t, got, wirefmt.AttemptPending)
 		wantEqual(t, "hold", got.took, 20*time.Second)
 		got = r.query(job)
-		wantState(t, got, codec.AttemptHandled)
+		wantState(t, got, wirefmt.AttemptHandled)
 		wantEqual(t, "hold", got.took, 10*time.Second)
 		wantEffects(t, r.Inbox, "30s")
 		wantEqual(t, "duplicates", r.Stats().Duplicates, 1)
@@ -36,16 +35,16 @@ func TestQueryForAnEarlierInstanceReportsALoss(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r, job := newReceiver(t, journal, Config{}), newJob(1, "")
 		job.Instance = 2
-		wantState(t, r.query(job), codec.AttemptLost)
-		wantState(t, r.query(newJob(2, "")), codec.AttemptNotBegun)
+		wantState(t, r.query(job), wirefmt.AttemptLost)
+		wantState(t, r.query(newJob(2, "")), wirefmt.AttemptNotBegun)
 
 		r.Close()
-		wantState(t, r.node.open(t, "", journal, Config{}).query(newJob(3, "")), codec.AttemptLost)
+		wantState(t, r.node.open(t, "", journal, Config{}).query(newJob(3, "")), wirefmt.AttemptLost)
 	})
 }
 
 func TestQueryResolvesAFailedCommit(t *testing.T) {
-	for written, want := range map[bool]codec.AttemptState{false: codec.AttemptLost, true: codec.AttemptHandled} {
+	for written, want := range map[bool]wirefmt.AttemptState{false: wirefmt.AttemptLost, true: wirefmt.AttemptHandled} {
 		runSimulated(t, fmt.Sprint("written=", written), func(t *testing.T) {
 			r, job := newReceiver(t, journal, Config{}), newJob(1, "a")
 			r.beforeCommit(func(tx *bbolt.Tx) error {
@@ -54,7 +53,7 @@ func TestQueryResolvesAFailedCommit(t *testing.T) {
 				}
 				return syscall.EIO
 			})
-			wantState(t, r.dispatch(groupContext(t), job), codec.AttemptPending)
+			wantState(t, r.dispatch(groupContext(t), job), wirefmt.AttemptPending)
 			r.repairDisk()
 			wantState(t, r.query(job), want)
 			wantEqual(t, "has an effect", len(effects(t, r.Inbox)) == 1, written)
@@ -66,9 +65,9 @@ func TestWaitForASlotCountsTowardTheTTL(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r, group, job := newReceiver(t, journal, Config{}), groupContext(t), newJob(1, "a")
 		job.Item.TTL = time.Second
-		wantRejection(t, r.dispatch(context.WithValue(group, wiring.SentKey{}, time.Now().Add(-time.Second)), job), codec.StatusNoHandler)
+		wantRejection(t, r.dispatch(context.WithValue(group, wiring.SentKey{}, time.Now().Add(-time.Second)), job), wirefmt.StatusNoHandler)
 		wantEqual(t, "expired", r.Stats().Expired, 1)
-		wantState(t, r.dispatch(context.WithValue(group, wiring.SentKey{}, time.Now().Add(-time.Second+1)), job), codec.AttemptHandled)
+		wantState(t, r.dispatch(context.WithValue(group, wiring.SentKey{}, time.Now().Add(-time.Second+1)), job), wirefmt.AttemptHandled)
 	})
 }
 

@@ -5,9 +5,8 @@ import (
 	"fmt"
 	"testing"
 
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"pgregory.net/rapid"
-
-	"github.com/parley-mesh/parley/codec"
 )
 
 type jobKey struct {
@@ -20,14 +19,14 @@ type jobMachine struct {
 	*journalInbox
 	member  *groupMember
 	handled map[jobKey]bool
-	results map[attemptKey]codec.AttemptState // attempts that failed or that a query closed
+	results map[attemptKey]wirefmt.AttemptState // attempts that failed or that a query closed
 }
 
 // drawAttempt returns one of the few attempts of a job, so that repetitions are frequent.
-func drawAttempt(t *rapid.T) (jobKey, *codec.OutboxJob) {
+func drawAttempt(t *rapid.T) (jobKey, *wirefmt.OutboxJob) {
 	key := jobKey{rapid.SampledFrom([]string{"a", "b"}).Draw(t, "sender"), rapid.ByteRange(0, 3).Draw(t, "job")}
 	item := message(fmt.Sprint(key))
-	return key, &codec.OutboxJob{ID: [16]byte{key.id}, Attempt: 10*uint64(key.id) + rapid.Uint64Range(1, 3).Draw(t, "attempt"), Item: &item}
+	return key, &wirefmt.OutboxJob{ID: [16]byte{key.id}, Attempt: 10*uint64(key.id) + rapid.Uint64Range(1, 3).Draw(t, "attempt"), Item: &item}
 }
 
 func (m *jobMachine) deliver(t *rapid.T) {
@@ -41,17 +40,17 @@ func (m *jobMachine) deliver(t *rapid.T) {
 	if isOver {
 		return
 	}
-	if concurrent := (codec.OutboxJob{ID: job.ID}); m.member.begin(key.from, &concurrent) {
+	if concurrent := (wirefmt.OutboxJob{ID: job.ID}); m.member.begin(key.from, &concurrent) {
 		t.Fatalf("%v: got a second attempt while one runs, want none", key)
 	}
 	result := handleBegun(t.Context(), m.member, key.from, job)
 
-	want := codec.AttemptHandled
+	want := wirefmt.AttemptHandled
 	switch {
 	case m.handled[key]:
-		want = codec.AttemptPending // the sender then queries the result
+		want = wirefmt.AttemptPending // the sender then queries the result
 	case m.failOn != "":
-		want, m.results[attempt] = codec.AttemptFailed, codec.AttemptFailed
+		want, m.results[attempt] = wirefmt.AttemptFailed, wirefmt.AttemptFailed
 	default:
 		m.handled[key], m.wantEffects = true, append(m.wantEffects, string(job.Item.Body))
 	}
@@ -64,18 +63,18 @@ func (m *jobMachine) query(t *rapid.T) {
 	key, job := drawAttempt(t)
 	attempt := attemptKey{key.from, job.Attempt}
 	if _, isOver := m.results[attempt]; !isOver {
-		m.results[attempt] = codec.AttemptNotBegun
+		m.results[attempt] = wirefmt.AttemptNotBegun
 	}
 	want := m.results[attempt]
 	if m.handled[key] {
-		want = codec.AttemptHandled
+		want = wirefmt.AttemptHandled
 	}
-	request, _ := (&codec.OutboxJob{ID: job.ID, Attempt: job.Attempt}).Append(nil)
+	request, _ := (&wirefmt.OutboxJob{ID: job.ID, Attempt: job.Attempt}).Append(nil)
 	answer, err := m.member.answerQuery(t.Context(), key.from, request)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if got, err := codec.ParseOutboxResult(answer); err != nil || got.State != want {
+	if got, err := wirefmt.ParseOutboxResult(answer); err != nil || got.State != want {
 		t.Fatalf("%v: got %+v and %v, want the state %v", attempt, got, err, want)
 	}
 }
@@ -83,7 +82,7 @@ func (m *jobMachine) query(t *rapid.T) {
 // start simulates a restart of the node, which keeps receipts but forgets unsuccessful attempts.
 func (m *jobMachine) start() {
 	m.name = rand.Text()
-	m.member, m.results = newGroupMember(m.Inbox, nil, 0), make(map[attemptKey]codec.AttemptState)
+	m.member, m.results = newGroupMember(m.Inbox, 0), make(map[attemptKey]wirefmt.AttemptState)
 }
 
 func TestJobTakesEffectOnceAndQueriesReportTheTruth(t *testing.T) {

@@ -6,10 +6,9 @@ import (
 	"testing/synctest"
 	"time"
 
-	"go.etcd.io/bbolt"
-
-	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/internal/wiring"
+	"go.etcd.io/bbolt"
 )
 
 type fakeSlot struct{ freed atomic.Bool }
@@ -22,12 +21,12 @@ func TestAcknowledgmentDeletesTheReceiptAndTheResult(t *testing.T) {
 		for number := byte(1); number <= 5; number++ {
 			job := newJob(number, "")
 			job.Item, job.Acks = new(withResult("1", 10)), [][16]byte{{number - 1}, {99}}
-			wantState(t, r.dispatch(group, job), codec.AttemptHandled)
+			wantState(t, r.dispatch(group, job), wirefmt.AttemptHandled)
 			wantEqual(t, "receipts", countReceipts(r.Inbox), 1)
 			wantEqual(t, "results", len(outputKeys(r.Inbox)), 1)
 		}
 		wantEqual(t, "evictions", r.Stats().Forgotten, 0)
-		wantState(t, r.query(newJob(100, "")), codec.AttemptNotBegun)
+		wantState(t, r.query(newJob(100, "")), wirefmt.AttemptNotBegun)
 		r.dispatch(group, newJob(6, "1"))
 		r.dispatch(group, newJob(7, "1"))
 		wantEqual(t, "receipts at the limit", countReceipts(r.Inbox), 2)

@@ -6,22 +6,22 @@ import (
 	"errors"
 	"testing"
 
-	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/net/flush"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/unicast"
 )
 
 func testMember(t *testing.T, node *fakeNode) *groupMember {
 	b := node.open(t, "", func(context.Context, *Tx, Message) error { return nil }, Config{maxStreams: 16})
 	b.name = rand.Text() // a unique node name, so that no state is inherited from other tests
-	return newGroupMember(b, nil, 0)
+	return newGroupMember(b, 0)
 }
 
-func stateAt(t *testing.T, m *groupMember, from string, j codec.OutboxJob) codec.AttemptState {
+func stateAt(t *testing.T, m *groupMember, from string, j wirefmt.OutboxJob) wirefmt.AttemptState {
 	t.Helper()
 	query, _ := j.Append(nil)
 	reply, err := m.answerQuery(t.Context(), from, query)
-	result, unreadable := codec.ParseOutboxResult(reply)
+	result, unreadable := wirefmt.ParseOutboxResult(reply)
 	if err != nil || unreadable != nil {
 		t.Fatal(err, unreadable)
 	}
@@ -29,16 +29,16 @@ func stateAt(t *testing.T, m *groupMember, from string, j codec.OutboxJob) codec
 }
 
 // handleBegun handles a job for which m.begin has succeeded, and returns the result as its sender would see it.
-func handleBegun(ctx context.Context, m *groupMember, from string, sent *codec.OutboxJob) codec.OutboxResult {
-	answered := make(chan codec.OutboxResult, 1)
+func handleBegun(ctx context.Context, m *groupMember, from string, sent *wirefmt.OutboxJob) wirefmt.OutboxResult {
+	answered := make(chan wirefmt.OutboxResult, 1)
 	j := &job{
 		groupMember: m, call: ctx, OutboxJob: *sent,
 		src: source{from, from, from}, key: receiptKey(from, sent.ID), attempt: attemptKey{from, sent.Attempt},
 	}
 	j.answer = func(reply []byte, err error, _ *flush.Batch) {
-		result, _ := codec.ParseOutboxResult(reply)
+		result, _ := wirefmt.ParseOutboxResult(reply)
 		if err != nil {
-			result = codec.OutboxResult{State: codec.AttemptFailed, Text: err.Error()}
+			result = wirefmt.OutboxResult{State: wirefmt.AttemptFailed, Text: err.Error()}
 		}
 		answered <- result
 	}
@@ -50,8 +50,8 @@ func handleBegun(ctx context.Context, m *groupMember, from string, sent *codec.O
 func TestQueryOvertakesItsJob(t *testing.T) {
 	node := new(fakeNode)
 	m := testMember(t, node)
-	job := codec.OutboxJob{ID: [16]byte{1}, Attempt: 7}
-	if state := stateAt(t, m, "front", job); state != codec.AttemptNotBegun || m.begin("front", &job) {
+	job := wirefmt.OutboxJob{ID: [16]byte{1}, Attempt: 7}
+	if state := stateAt(t, m, "front", job); state != wirefmt.AttemptNotBegun || m.begin("front", &job) {
 		t.Errorf("state = %d, want AttemptNotBegun, and the job must not start afterwards", state)
 	}
 	if !m.begin("other", &job) {
@@ -67,7 +67,7 @@ func TestQueryOvertakesItsJob(t *testing.T) {
 func TestReceiptsAreEvictedFromTheSenderWithTheMost(t *testing.T) {
 	m := testMember(t, new(fakeNode))
 	handle := func(from string, id byte) {
-		job := &codec.OutboxJob{ID: [16]byte{id}, Item: &codec.OutboxItem{}}
+		job := &wirefmt.OutboxJob{ID: [16]byte{id}, Item: &wirefmt.OutboxItem{}}
 		m.begin(from, job)
 		handleBegun(t.Context(), m, from, job)
 	}
@@ -79,10 +79,10 @@ func TestReceiptsAreEvictedFromTheSenderWithTheMost(t *testing.T) {
 	if s := m.Stats(); countReceipts(m.Inbox) != 16 || s.Handled != 41 || s.Forgotten != 25 {
 		t.Errorf("%d receipts, stats = %+v, want 16, Handled 41 and Forgotten 25", countReceipts(m.Inbox), s)
 	}
-	if stateAt(t, m, "quiet", codec.OutboxJob{}) != codec.AttemptHandled || stateAt(t, m, "flood", codec.OutboxJob{}) == codec.AttemptNotBegun {
+	if stateAt(t, m, "quiet", wirefmt.OutboxJob{}) != wirefmt.AttemptHandled || stateAt(t, m, "flood", wirefmt.OutboxJob{}) == wirefmt.AttemptNotBegun {
 		t.Error("a handled message is reported as unhandled")
 	}
-	if state := stateAt(t, m, "quiet", codec.OutboxJob{ID: [16]byte{1}, Attempt: 1}); state != codec.AttemptNotBegun {
+	if state := stateAt(t, m, "quiet", wirefmt.OutboxJob{ID: [16]byte{1}, Attempt: 1}); state != wirefmt.AttemptNotBegun {
 		t.Errorf("a job that never arrived has state %d, want AttemptNotBegun", state)
 	}
 }
@@ -90,22 +90,22 @@ func TestReceiptsAreEvictedFromTheSenderWithTheMost(t *testing.T) {
 func TestResultsAreEvictedFromTheSenderWithTheMost(t *testing.T) {
 	m := testMember(t, new(fakeNode))
 	fail := func(from string, attempt uint64) {
-		job := &codec.OutboxJob{Attempt: attempt}
+		job := &wirefmt.OutboxJob{Attempt: attempt}
 		m.begin(from, job)
-		m.end(from, job, codec.OutboxResult{State: codec.AttemptFailed})
+		m.end(from, job, wirefmt.OutboxResult{State: wirefmt.AttemptFailed})
 	}
 	fail("quiet", 0)
 	for attempt := range uint64(maxResults + 1) {
 		fail("flood", attempt)
 	}
-	for key, want := range map[attemptKey]codec.AttemptState{
-		{"quiet", 0}:          codec.AttemptFailed,
-		{"quiet", 1}:          codec.AttemptNotBegun,
-		{"new", 0}:            codec.AttemptNotBegun,
-		{"flood", 0}:          codec.AttemptLost,
-		{"flood", maxResults}: codec.AttemptFailed,
+	for key, want := range map[attemptKey]wirefmt.AttemptState{
+		{"quiet", 0}:          wirefmt.AttemptFailed,
+		{"quiet", 1}:          wirefmt.AttemptNotBegun,
+		{"new", 0}:            wirefmt.AttemptNotBegun,
+		{"flood", 0}:          wirefmt.AttemptLost,
+		{"flood", maxResults}: wirefmt.AttemptFailed,
 	} {
-		if got := stateAt(t, m, key.from, codec.OutboxJob{Attempt: key.attempt}); got != want {
+		if got := stateAt(t, m, key.from, wirefmt.OutboxJob{Attempt: key.attempt}); got != want {
 			t.Errorf("%v has state %d, want %d", key, got, want)
 		}
 	}
@@ -129,12 +129,12 @@ func countReceipts(b *Inbox) (n int) {
 // A deposed leader can send a job long after its successor has closed the attempt. The job must not start.
 func TestFailuresDoNotEvictAClosedAttempt(t *testing.T) {
 	m := testMember(t, new(fakeNode))
-	late := codec.OutboxJob{ID: [16]byte{1}, Attempt: 1 << 60}
+	late := wirefmt.OutboxJob{ID: [16]byte{1}, Attempt: 1 << 60}
 	stateAt(t, m, "front", late)
 	for attempt := range uint64(maxResults) {
-		job := &codec.OutboxJob{Attempt: attempt}
+		job := &wirefmt.OutboxJob{Attempt: attempt}
 		m.begin("front", job)
-		m.end("front", job, codec.OutboxResult{State: codec.AttemptFailed})
+		m.end("front", job, wirefmt.OutboxResult{State: wirefmt.AttemptFailed})
 	}
 	if m.begin("front", &late) {
 		t.Error("the job started although its sender was told that it never would")
@@ -145,10 +145,10 @@ func TestFailuresDoNotEvictAClosedAttempt(t *testing.T) {
 func TestRepeatedQueryAfterTheReceiptWasEvicted(t *testing.T) {
 	m := testMember(t, new(fakeNode))
 	for id := range byte(40) {
-		job := &codec.OutboxJob{ID: [16]byte{id}, Attempt: uint64(id), Item: &codec.OutboxItem{}}
+		job := &wirefmt.OutboxJob{ID: [16]byte{id}, Attempt: uint64(id), Item: &wirefmt.OutboxItem{}}
 		m.begin("front", job)
 		handleBegun(t.Context(), m, "front", job)
-		if stateAt(t, m, "front", codec.OutboxJob{}) == codec.AttemptNotBegun {
+		if stateAt(t, m, "front", wirefmt.OutboxJob{}) == wirefmt.AttemptNotBegun {
 			t.Fatalf("after %d more jobs, a handled job is reported as never started", id)
 		}
 	}

@@ -13,14 +13,17 @@ import (
 	"testing"
 	"time"
 
-	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
 func TestMain(m *testing.M) { os.Exit(testwait.Main(m)) }
 
 // fakeNode is a node and its mailbox. It delivers nothing, because the tests call the Inbox directly.
-type fakeNode struct{ forbidsAll bool }
+type fakeNode struct {
+	fullNode
+	forbidsAll bool
+}
 
 func (*fakeNode) Name() string { return "node2" }
 
@@ -55,7 +58,7 @@ func openTemporary(t *testing.T, h Handler) *Inbox {
 
 func unwrapped(_ string, err error) error { return err }
 
-func newStream() (s codec.OutboxStream) {
+func newStream() (s wirefmt.OutboxStream) {
 	rand.Read(s[:])
 	return s
 }

@@ -14,27 +14,15 @@ import (
 	"sync/atomic"
 	"time"
 
-	"go.etcd.io/bbolt"
-
 	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/internal/auth/access"
 	"github.com/parley-mesh/parley/internal/await"
-	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/limit/ratelog"
 	"github.com/parley-mesh/parley/internal/protocol"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/internal/storage/fsutil"
 	"github.com/parley-mesh/parley/outbox/internal/store"
+	"go.etcd.io/bbolt"
 )
-
-// maxBatchSize returns the size in bytes of the largest batch that the mailbox accepts, or 0 if it reports no limit.
-func (b *Inbox) maxBatchSize() uint32 {
-	if b.deps.sizeLimit != nil {
-		return uint32(b.deps.sizeLimit.MaxReserved())
-	}
-	return 0
-}
-
-type Named interface{ Name() string }
 
 // Message is a delivered message. outbox.Message documents the fields.
 type Message struct {
@@ -55,11 +43,11 @@ type Message struct {
 	JobNumber uint64 // the number in the job ID; 0 if it is unknown
 }
 
-func newMessage(from string, stream codec.OutboxStream, seq uint64, it *codec.OutboxItem) Message {
+func newMessage(from string, stream wirefmt.OutboxStream, seq uint64, it *wirefmt.OutboxItem) Message {
 	return Message{
 		ID:   from + "/" + hex.EncodeToString(stream[:]) + "/" + strconv.FormatUint(seq, 10),
 		From: from, Seq: seq, Topic: it.Topic, Key: it.Key, Put: it.Put, Headers: it.Headers,
-		Attempt: int(min(it.Attempt, math.MaxInt32)), WantsResult: it.MaxOutput > 0, JobNumber: friend.Of(it).Number,
+		Attempt: int(min(it.Attempt, math.MaxInt32)), WantsResult: it.MaxOutput > 0, JobNumber: it.Number,
 		Body: it.Body,
 	}
 }
@@ -70,9 +58,8 @@ type Handler func(ctx context.Context, tx *Tx, m Message) error
 // Inbox is the receiving side of durable delivery. The mailbox's goroutines turn batches and jobs into ops and queue
 // them. A single worker goroutine runs the ops, commits their writes to the store, and then releases the replies.
 type Inbox struct {
-	mailbox access.Mailbox
-	deps    deps
-	policy  access.Receiver
+	mailbox Mailbox
+	node    Node
 	handler Handler
 	cfg     Config
 	store   *store.Store
@@ -121,12 +108,12 @@ var (
 const FileName = "inbox.db"
 
 // Open opens or creates the inbox in dir, or a temporary one if dir is empty, and reserves its topics in m.
-func Open(dir string, m access.Mailbox, n Named, h Handler, cfg Config) (*Inbox, error) {
+func Open(dir string, m Mailbox, n Node, h Handler, cfg Config) (*Inbox, error) {
 	node := n.Name()
 	cfg.maxStreams = cmp.Or(cfg.maxStreams, maxStreams)
 	cfg.maxOutputBytes = cmp.Or(cfg.maxOutputBytes, maxOutputBytes)
 	b := &Inbox{
-		mailbox: m, deps: resolveDeps(m, n), handler: h, cfg: cfg, name: node, temporary: dir == "", policy: access.ReceiverOf(n, m),
+		mailbox: m, node: n, handler: h, cfg: cfg, name: node, temporary: dir == "",
 		runs:       runs{active: make(map[string]*run), unreported: make(map[string]*run)},
 		served:     make(map[string]uint64),
 		shares:     make(map[string]int),

@@ -6,8 +6,8 @@ import (
 	"testing"
 	"testing/synctest"
 
-	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/protocol"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/outbox/internal/delivery"
 	"github.com/parley-mesh/parley/outbox/internal/store"
 )
@@ -19,11 +19,11 @@ func TestMalformedRequestsAreRejected(t *testing.T) {
 		r, group := newReceiver(t, journal, Config{}), groupContext(t)
 		for _, topic := range inboxTopics {
 			for _, body := range [][]byte{nil, delivery.SharedHeader{Sender: "unreserved"}.Append(nil)} {
-				wantRejection(t, request(group, r, topic, "front", body, codec.ParseOutboxResult), codec.StatusMalformed)
+				wantRejection(t, request(group, r, topic, "front", body, wirefmt.ParseOutboxResult), wirefmt.StatusMalformed)
 			}
 		}
-		wantRejection(t, r.dispatch(group, &codec.OutboxJob{}), codec.StatusMalformed)
-		wantRejection(t, r.dispatch(t.Context(), newJob(1, "no group")), codec.StatusMalformed)
+		wantRejection(t, r.dispatch(group, &wirefmt.OutboxJob{}), wirefmt.StatusMalformed)
+		wantRejection(t, r.dispatch(t.Context(), newJob(1, "no group")), wirefmt.StatusMalformed)
 		wantEqual(t, "malformed", r.Stats().Malformed, 10)
 	})
 }
@@ -35,7 +35,7 @@ func TestCloseReleasesTheMailbox(t *testing.T) {
 			second.Close()
 			t.Fatal("a mailbox accepted a second Inbox")
 		}
-		wantReply(t, r.send("front", batchAt(1, message(""))), codec.OutboxTaken, 1)
+		wantReply(t, r.send("front", batchAt(1, message(""))), wirefmt.OutboxTaken, 1)
 
 		acceptJob := r.node.routes[protocol.TopicOutboxJob]
 		wantEqual(t, "Close", r.Close(), nil)
@@ -46,21 +46,11 @@ func TestCloseReleasesTheMailbox(t *testing.T) {
 			t.Error("the mailbox still refers to the Inbox")
 		}
 		_, err := acceptJob(groupContext(t), "front", r.encode(newJob(1, "")))
-		wantRejection(t, answer[int]{err: err}, codec.StatusClosing)
+		wantRejection(t, answer[int]{err: err}, wirefmt.StatusClosing)
 		wantEqual(t, "View", r.View(nil), store.ErrClosed)
 		_, err = r.Forget(t.Context(), "front")
 		wantEqual(t, "Forget", err, store.ErrClosed)
 	})
-}
-
-func TestGroupsNeedANodeWithAnInstance(t *testing.T) {
-	mailbox := newNode()
-	b, err := Open("", mailbox, new(fakeNode), journal, mailbox.config(Config{}))
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer b.Close()
-	wantEqual(t, "accepts jobs", mailbox.routes[protocol.TopicOutboxJob] != nil, false)
 }
 
 func TestFileKeepsItsIDAndBelongsToOneNode(t *testing.T) {
@@ -82,7 +72,7 @@ func TestFileKeepsItsIDAndBelongsToOneNode(t *testing.T) {
 		r := other.open(t, dir, journal, Config{DisabledStore: func(dir string, cause error, _ *slog.Logger) *store.Store {
 			return store.Disabled(dir, &store.DisabledError{Reason: cause.Error()}, unwrapped)
 		}})
-		wantRejection(t, r.send("front", batchAt(1, message(""))), codec.StatusBusy)
+		wantRejection(t, r.send("front", batchAt(1, message(""))), wirefmt.StatusBusy)
 		err := r.View(func(tx *Tx) error {
 			for range tx.Range("journal", nil) {
 				t.Error("a disabled store has a value")
@@ -97,14 +87,14 @@ func TestDamagedWatermarkAcceptsNothingAndIsReplacedByANewStream(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		node, dir := newNode(), t.TempDir()
 		r := node.open(t, dir, journal, Config{})
-		sendBatch(t, r.Inbox, "front", codec.OutboxStream{2}, message("intact"))
+		sendBatch(t, r.Inbox, "front", wirefmt.OutboxStream{2}, message("intact"))
 		r.overwrite(watermarkBucket, watermarkKey("front", testStream), []byte("damaged"))
 		r.Close()
 
 		r = node.open(t, dir, journal, Config{})
-		wantReply(t, r.send("front", batchAt(1, message("rejected"))), codec.OutboxDamaged, 0)
-		sendBatch(t, r.Inbox, "front", codec.OutboxStream{3}, message("new"))
-		sendBatch(t, r.Inbox, "front", codec.OutboxStream{2}, message("intact"))
+		wantReply(t, r.send("front", batchAt(1, message("rejected"))), wirefmt.OutboxDamaged, 0)
+		sendBatch(t, r.Inbox, "front", wirefmt.OutboxStream{3}, message("new"))
+		sendBatch(t, r.Inbox, "front", wirefmt.OutboxStream{2}, message("intact"))
 		wantEffects(t, r.Inbox, "intact", "new")
 		if s := r.Stats(); s.Damaged != 1 || s.Forgotten != 1 || s.Streams != 2 {
 			t.Errorf("got %+v, want one damaged and forgotten stream, and two others", s)
@@ -117,9 +107,9 @@ func TestForgetAffectsOnlyOneSender(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newReceiver(t, journal, Config{})
 		deliver := func() {
-			sendBatch(t, r.Inbox, "node1", codec.OutboxStream{1}, message("a"))
-			sendBatch(t, r.Inbox, "node1", codec.OutboxStream{2}, message("b"))
-			sendBatch(t, r.Inbox, "node10", codec.OutboxStream{1}, message("c"))
+			sendBatch(t, r.Inbox, "node1", wirefmt.OutboxStream{1}, message("a"))
+			sendBatch(t, r.Inbox, "node1", wirefmt.OutboxStream{2}, message("b"))
+			sendBatch(t, r.Inbox, "node10", wirefmt.OutboxStream{1}, message("c"))
 		}
 		deliver()
 		if n, err := r.Forget(t.Context(), "node1"); n != 2 || err != nil {

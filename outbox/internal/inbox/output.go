@@ -11,7 +11,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/outbox/internal/delivery"
 	"github.com/parley-mesh/parley/outbox/internal/store"
 )
@@ -43,42 +43,44 @@ func outputKey(key string, seq uint64) string { return key + string(store.SeqKey
 // outputs.
 func outputCost(value []byte) int64 { return max(store.Cost(len(value)), 1<<10) }
 
-func (b *Inbox) decodeOutput(key string, seq uint64, value []byte) *codec.OutboxOutput {
+func (b *Inbox) decodeOutput(key string, seq uint64, value []byte) *wirefmt.OutboxOutput {
 	if value == nil {
 		return nil
 	}
 	content, err := store.VerifyChecksum("its result at "+b.name, "output "+outputKey(key, seq), value, outputHeader-store.HeaderSize)
 	if err != nil {
 		b.damaged(err)
-		return &codec.OutboxOutput{Seq: seq, Missing: true, Body: []byte(err.Error())}
+		return &wirefmt.OutboxOutput{Seq: seq, Missing: true, Body: []byte(err.Error())}
 	}
-	return &codec.OutboxOutput{Seq: seq, Missing: content[8] != 0, Body: value[outputHeader:]}
+	return &wirefmt.OutboxOutput{Seq: seq, Missing: content[8] != 0, Body: value[outputHeader:]}
 }
 
 // outputFor converts a handler's result into the output for the sender, or returns nil if the sender requested none.
 // wanted is OutboxItem.MaxOutput.
-func (b *Inbox) outputFor(seq uint64, wanted uint32, result []byte) *codec.OutboxOutput {
+func (b *Inbox) outputFor(seq uint64, wanted uint32, result []byte) *wirefmt.OutboxOutput {
 	switch {
 	case wanted == 0:
 		return nil
 	case result == nil:
 		why := "its handler at " + b.name + " returned no result: the reply was too large or malformed (see that node's log), or the listener only prints messages"
-		return &codec.OutboxOutput{Seq: seq, Missing: true, Body: []byte(why)}
+		return &wirefmt.OutboxOutput{Seq: seq, Missing: true, Body: []byte(why)}
 	}
-	return limitOutput(&codec.OutboxOutput{Seq: seq, Body: result}, min(int64(wanted), b.maxAnswer()-delivery.AnswerOverhead))
+	return limitOutput(&wirefmt.OutboxOutput{Seq: seq, Body: result}, min(int64(wanted), b.maxAnswer()-delivery.AnswerOverhead))
 }
 
-func limitOutput(out *codec.OutboxOutput, limit int64) *codec.OutboxOutput {
+func limitOutput(out *wirefmt.OutboxOutput, limit int64) *wirefmt.OutboxOutput {
 	if out == nil || out.Missing || int64(len(out.Body)) <= limit {
 		return out
 	}
 	why := fmt.Appendf(nil, "its result was %d bytes, the limit is %d; store large results elsewhere and return their location", len(out.Body), limit)
-	return &codec.OutboxOutput{Seq: out.Seq, Missing: true, Body: why}
+	return &wirefmt.OutboxOutput{Seq: out.Seq, Missing: true, Body: why}
 }
 
-func (b *Inbox) maxAnswer() int64 { return int64(cmp.Or(b.maxBatchSize(), codec.MaxBody)) }
+func (b *Inbox) maxAnswer() int64 {
+	return int64(cmp.Or(uint32(b.mailbox.MaxReserved()), wirefmt.MaxBody))
+}
 
-func (b *Inbox) writeOutput(tx *Tx, key string, out *codec.OutboxOutput) {
+func (b *Inbox) writeOutput(tx *Tx, key string, out *wirefmt.OutboxOutput) {
 	if out == nil {
 		return
 	}
@@ -210,7 +212,7 @@ func (g *sharedCommit) gatherOutputs(j *op, key string, last uint64) error {
 	return tx.err
 }
 
-func (j *op) addOutput(out *codec.OutboxOutput) {
+func (j *op) addOutput(out *wirefmt.OutboxOutput) {
 	if out != nil && j.maxReply > 0 {
 		out = limitOutput(out, j.maxReply-delivery.AnswerOverhead) // a node may have restarted with a lower limit
 		j.reply.Outputs = append(j.reply.Outputs, *out)
@@ -231,11 +233,11 @@ func (j *op) encodeReply() ([]byte, error) {
 			return body, err
 		}
 		last := r.Outputs[len(r.Outputs)-1].Seq
-		if last == r.Last && r.Verdict == codec.OutboxTaken {
+		if last == r.Last && r.Verdict == wirefmt.OutboxTaken {
 			last--
 			r.Outputs = r.Outputs[:len(r.Outputs)-1]
 		}
-		skipped := slices.DeleteFunc(slices.Clone(r.Skipped), func(s codec.OutboxRange) bool { return s.To > last })
-		*r = codec.OutboxReply{Inbox: r.Inbox, Most: r.Most, Last: last, Skipped: skipped, Outputs: r.Outputs}
+		skipped := slices.DeleteFunc(slices.Clone(r.Skipped), func(s wirefmt.OutboxRange) bool { return s.To > last })
+		*r = wirefmt.OutboxReply{Inbox: r.Inbox, Most: r.Most, Last: last, Skipped: skipped, Outputs: r.Outputs}
 	}
 }

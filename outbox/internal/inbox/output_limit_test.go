@@ -9,23 +9,23 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 )
 
-func (r receiver) collect(first uint64, items ...codec.OutboxItem) answer[codec.OutboxReply] {
+func (r receiver) collect(first uint64, items ...wirefmt.OutboxItem) answer[wirefmt.OutboxReply] {
 	batch := batchAt(first, items...)
 	batch.ReplyKiB = 1
 	return r.send("front", batch)
 }
 
-func wantOutput(t *testing.T, got *codec.OutboxOutput, size int, missing bool) {
+func wantOutput(t *testing.T, got *wirefmt.OutboxOutput, size int, missing bool) {
 	t.Helper()
 	if got == nil || got.Missing != missing || !missing && len(got.Body) != size {
 		t.Errorf("got the result %+v, want %d bytes or missing = %v", got, size, missing)
 	}
 }
 
-func onlyOutput(t *testing.T, got answer[codec.OutboxReply]) *codec.OutboxOutput {
+func onlyOutput(t *testing.T, got answer[wirefmt.OutboxReply]) *wirefmt.OutboxOutput {
 	t.Helper()
 	if len(got.value.Outputs) != 1 {
 		t.Fatalf("got %+v, want one result", got)
@@ -80,7 +80,7 @@ func TestAbsentResultIsExplained(t *testing.T) {
 			wantOutput(t, onlyOutput(t, r.collect(1, withResult("", 1))), 0, true)
 		}
 		got := r.send("old", batchAt(1, withResult("", 1), withResult("", 1)))
-		wantReply(t, got, codec.OutboxTaken, 2)
+		wantReply(t, got, wirefmt.OutboxTaken, 2)
 		wantEqual(t, "results for a sender that reads none", len(got.value.Outputs), 0)
 	})
 }
@@ -99,23 +99,23 @@ func TestHandlingStopsOnceResultsFillHalfOfTheReply(t *testing.T) {
 	for size, want := range map[int]uint64{243: 3, 244: 2} { // each result has 13 bytes of overhead
 		runSimulated(t, fmt.Sprint(size), func(t *testing.T) {
 			r := newReceiver(t, sizedResult, Config{})
-			items := slices.Repeat([]codec.OutboxItem{withResult(strconv.Itoa(size), 1000)}, 5)
-			wantReply(t, r.collect(1, items...), codec.OutboxTaken, want)
+			items := slices.Repeat([]wirefmt.OutboxItem{withResult(strconv.Itoa(size), 1000)}, 5)
+			wantReply(t, r.collect(1, items...), wirefmt.OutboxTaken, want)
 			wantEqual(t, "handled", r.Stats().Handled, want)
 		})
 	}
 }
 
 func TestOversizedReplyIsShortenedFromTheEnd(t *testing.T) {
-	full := codec.OutboxReply{
-		Verdict: codec.OutboxFailed, Text: "boom", Last: 4, Skipped: []codec.OutboxRange{{From: 2, To: 2}, {From: 4, To: 4}},
-		Outputs: []codec.OutboxOutput{{Seq: 1, Body: []byte("one")}, {Seq: 3, Body: []byte("three")}},
+	full := wirefmt.OutboxReply{
+		Verdict: wirefmt.OutboxFailed, Text: "boom", Last: 4, Skipped: []wirefmt.OutboxRange{{From: 2, To: 2}, {From: 4, To: 4}},
+		Outputs: []wirefmt.OutboxOutput{{Seq: 1, Body: []byte("one")}, {Seq: 3, Body: []byte("three")}},
 	}
 	limit := int64(1000)
 	for _, want := range []string{"4 [{2 2} {4 4}] 2 boom", "3 [{2 2}] 2 ", "2 [{2 2}] 1 ", "1 [] 1 ", "0 [] 0 "} {
 		for range 2 { // the second pass sets the limit to the reply's exact size
 			body, _ := (&op{reply: full, maxReply: limit}).encodeReply()
-			got, err := codec.ParseOutboxReply(body)
+			got, err := wirefmt.ParseOutboxReply(body)
 			if err != nil {
 				t.Fatal(err)
 			}

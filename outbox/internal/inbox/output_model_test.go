@@ -7,11 +7,10 @@ import (
 	"strconv"
 	"testing"
 
-	"pgregory.net/rapid"
-
-	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/internal/testutil/property"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
+	"pgregory.net/rapid"
 )
 
 // sizedResult is a handler that reads the size of its result from the body.
@@ -44,7 +43,7 @@ func TestEachAcknowledgedMessageComesWithItsResult(t *testing.T) {
 
 			const skip, unwanted, tooLarge = -1, -2, 2000
 			sizes := rapid.SliceOfN(rapid.SampledFrom([]int{400, 800, 0, 100, skip, unwanted, tooLarge}), 1, 12).Draw(t, "result sizes")
-			var items []codec.OutboxItem
+			var items []wirefmt.OutboxItem
 			for _, size := range sizes {
 				switch size {
 				case skip:
@@ -55,12 +54,12 @@ func TestEachAcknowledgedMessageComesWithItsResult(t *testing.T) {
 					items = append(items, withResult(strconv.Itoa(size), 4000))
 				}
 			}
-			exchange := func(acked uint64) codec.OutboxReply {
+			exchange := func(acked uint64) wirefmt.OutboxReply {
 				batch := batchAt(acked+1, items[acked:]...)
 				batch.ReplyKiB = 1
 				request, _ := batch.Append(nil)
 				answer, err := b.Accept(t.Context(), "front", request)
-				reply, parseErr := codec.ParseOutboxReply(answer)
+				reply, parseErr := wirefmt.ParseOutboxReply(answer)
 				if err != nil || parseErr != nil || len(answer) > 1024 {
 					t.Fatalf("got %d bytes, %v and %v, want a reply of at most 1 KiB", len(answer), err, parseErr)
 				}
@@ -76,7 +75,7 @@ func TestEachAcknowledgedMessageComesWithItsResult(t *testing.T) {
 				if reply.Last <= acked {
 					t.Fatalf("got %+v, want progress after item %d", reply, acked)
 				}
-				outputs, skips := make(map[uint64]codec.OutboxOutput), make(map[uint64]bool)
+				outputs, skips := make(map[uint64]wirefmt.OutboxOutput), make(map[uint64]bool)
 				for _, out := range reply.Outputs {
 					outputs[out.Seq] = out
 				}

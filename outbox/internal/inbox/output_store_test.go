@@ -8,10 +8,9 @@ import (
 	"testing/synctest"
 	"time"
 
-	"go.etcd.io/bbolt"
-
-	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/outbox/internal/store"
+	"go.etcd.io/bbolt"
 )
 
 func TestResultWaitsInMemoryWhileTheDiskIsFull(t *testing.T) {
@@ -30,7 +29,7 @@ func TestResultWaitsInMemoryWhileTheDiskIsFull(t *testing.T) {
 		wantEqual(t, "stored results", len(outputKeys(r.Inbox)), 0)
 
 		r.breakDisk() // another kind of failure must not drop the result either
-		wantRejection(t, r.collect(1, item), codec.StatusBusy)
+		wantRejection(t, r.collect(1, item), wirefmt.StatusBusy)
 		r.repairDisk()
 		wantOutput(t, onlyOutput(t, r.collect(1, item)), 7, false)
 		wantEqual(t, "stored results", len(outputKeys(r.Inbox)), 1)
@@ -42,7 +41,7 @@ func TestOnlyAFullDiskSeparatesAResultFromItsWatermark(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newReceiver(t, sizedResult, Config{})
 		r.breakDisk()
-		wantRejection(t, r.collect(1, withResult("7", 10)), codec.StatusBusy)
+		wantRejection(t, r.collect(1, withResult("7", 10)), wirefmt.StatusBusy)
 		wantEqual(t, "commits", r.Stats().Commits, 1)
 	})
 }

@@ -7,8 +7,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/limit/ratelog"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 )
 
 func TestOnlyTheExcessOfUnstoredResultsIsDropped(t *testing.T) {
@@ -40,9 +40,9 @@ func TestInboxEvictsTheResultsOfTheSenderWithTheMost(t *testing.T) {
 	b := openTemporary(t, journal)
 	b.cfg.maxOutputBytes = 8 << 10
 	for seq := range uint64(20) {
-		key := watermarkKey([]string{"modest", "greedy"}[min(seq, 1)], codec.OutboxStream{})
+		key := watermarkKey([]string{"modest", "greedy"}[min(seq, 1)], wirefmt.OutboxStream{})
 		err := b.Update(t.Context(), func(tx *Tx) error {
-			b.writeOutput(tx, key, &codec.OutboxOutput{Seq: seq})
+			b.writeOutput(tx, key, &wirefmt.OutboxOutput{Seq: seq})
 			return nil
 		})
 		keys := outputKeys(b)

@@ -6,9 +6,9 @@ import (
 	"testing"
 	"testing/synctest"
 
-	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/internal/auth/access"
+	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/protocol"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/outbox/internal/delivery"
 	"github.com/parley-mesh/parley/unicast"
 )
@@ -16,7 +16,7 @@ import (
 func TestPolicyAppliesToMessagesAndJobs(t *testing.T) {
 	for _, tc := range []struct {
 		name, denied string
-		item         codec.OutboxItem
+		item         wirefmt.OutboxItem
 		allowed      bool
 	}{
 		{"other topic", "outbox other", withResult("", 1), true},
@@ -33,8 +33,8 @@ func TestPolicyAppliesToMessagesAndJobs(t *testing.T) {
 				wantEffects(t, r.Inbox, "", "")
 				return
 			}
-			wantReply(t, reply, codec.OutboxFailed, 0)
-			wantRejection(t, result, codec.StatusForbidden)
+			wantReply(t, reply, wirefmt.OutboxFailed, 0)
+			wantRejection(t, result, wirefmt.StatusForbidden)
 			wantEqual(t, "matches ErrForbidden", errors.Is(result.err, unicast.ErrForbidden), true)
 			wantEqual(t, "forbidden", r.Stats().Forbidden, 2)
 			wantEffects(t, r.Inbox)
@@ -47,35 +47,35 @@ func TestSenderWithoutAnyRightsLeavesNoState(t *testing.T) {
 		r := newReceiver(t, journal, Config{})
 		r.node.denied = []string{"*"}
 		got := r.send("front", batchAt(5, skipped(2), message("")))
-		wantReply(t, got, codec.OutboxFailed, 6)
+		wantReply(t, got, wirefmt.OutboxFailed, 6)
 		wantEqual(t, "inbox ID", got.value.Inbox, [16]byte{})
-		wantRejection(t, r.poll("front", codec.OutboxRun{}), codec.StatusForbidden)
+		wantRejection(t, r.poll("front", wirefmt.OutboxRun{}), wirefmt.StatusForbidden)
 		if s := r.Stats(); s.Streams != 0 || s.Commits != 0 {
 			t.Errorf("got %+v, want no stream and no commit", s)
 		}
 	})
 }
 
-func (r receiver) dispatchShared(ctx context.Context, server, origin string, job *codec.OutboxJob) answer[codec.OutboxResult] {
+func (r receiver) dispatchShared(ctx context.Context, server, origin string, job *wirefmt.OutboxJob) answer[wirefmt.OutboxResult] {
 	header := delivery.SharedHeader{Sender: protocol.SharedSender, Origin: origin}.Append(nil)
-	return request(ctx, r, protocol.TopicOutboxJob, server, append(header, r.encode(job)...), codec.ParseOutboxResult)
+	return request(ctx, r, protocol.TopicOutboxJob, server, append(header, r.encode(job)...), wirefmt.ParseOutboxResult)
 }
 
 func TestSecuredNodeAcceptsSharedJobsOnlyFromServers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newReceiver(t, succeed, Config{OutboxServers: []string{"listed"}})
-		secured := access.WithCaller(t.Context(), access.Caller{IsSelf: true})
 		header := delivery.SharedHeader{Sender: protocol.SharedSender, Origin: "origin"}.Append(nil)
-		accepts := func(ctx context.Context, peer string) bool {
-			_, _, err := r.cutSource(ctx, peer, header)
+		accepts := func(peer string) bool {
+			_, _, err := r.cutSource(t.Context(), peer, header)
 			return err == nil
 		}
-		wantEqual(t, "any node without security", accepts(t.Context(), "other"), true)
-		wantEqual(t, "listed server", accepts(secured, "listed"), true)
-		wantEqual(t, "unlisted server", accepts(secured, "added"), false)
+		wantEqual(t, "any node without security", accepts("other"), true)
+		r.node.id = new(identity.Identity)
+		wantEqual(t, "listed server", accepts("listed"), true)
+		wantEqual(t, "unlisted server", accepts("added"), false)
 		r.SetServerCheck(func(_ context.Context, node string) bool { return node == "added" })
-		wantEqual(t, "confirmed server", accepts(secured, "added"), true)
-		wantRejection(t, r.dispatchShared(secured, "other", "origin", newJob(1, "")), codec.StatusNoHandler)
+		wantEqual(t, "confirmed server", accepts("added"), true)
+		wantRejection(t, r.dispatchShared(t.Context(), "other", "origin", newJob(1, "")), wirefmt.StatusNoHandler)
 	})
 }
 
@@ -86,24 +86,24 @@ func TestSharedJobRunsOnceWhicheverServerSendsIt(t *testing.T) {
 			return journal(ctx, tx, m)
 		}, Config{})
 		group, job := groupContext(t), newJob(1, "")
-		wantRejection(t, r.dispatchShared(group, "server1", "", job), codec.StatusForbidden)
+		wantRejection(t, r.dispatchShared(group, "server1", "", job), wirefmt.StatusForbidden)
 		r.node.denied = []string{"outbox topic"}
-		wantRejection(t, r.dispatchShared(group, "server1", "origin", job), codec.StatusNoHandler)
+		wantRejection(t, r.dispatchShared(group, "server1", "origin", job), wirefmt.StatusNoHandler)
 		r.node.denied = nil
 		job.Instance = 2
-		wantRejection(t, r.dispatchShared(group, "server1", "origin", job), codec.StatusBusy)
+		wantRejection(t, r.dispatchShared(group, "server1", "origin", job), wirefmt.StatusBusy)
 		job.Instance = 1
-		wantState(t, r.dispatchShared(group, "server1", "origin", job), codec.AttemptHandled)
+		wantState(t, r.dispatchShared(group, "server1", "origin", job), wirefmt.AttemptHandled)
 		job.Instance = 0
-		wantState(t, r.dispatchShared(group, "server2", "origin", job), codec.AttemptPending)
+		wantState(t, r.dispatchShared(group, "server2", "origin", job), wirefmt.AttemptPending)
 
 		fence := r.node.limiter.(*groupMember).fence
 		for i := range uint64(maxClosed) {
 			fence.close(sharedAttempt(10 + i))
 		}
-		wantState(t, r.dispatchShared(group, "server1", "origin", newJob(10, "")), codec.AttemptPending)
+		wantState(t, r.dispatchShared(group, "server1", "origin", newJob(10, "")), wirefmt.AttemptPending)
 		fence.close(sharedAttempt(10 + maxClosed))
-		wantRejection(t, r.dispatchShared(group, "server1", "origin", newJob(10, "")), codec.StatusBusy)
+		wantRejection(t, r.dispatchShared(group, "server1", "origin", newJob(10, "")), wirefmt.StatusBusy)
 		wantEffects(t, r.Inbox, "origin")
 	})
 }

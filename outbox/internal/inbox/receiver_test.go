@@ -17,20 +17,24 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/monitor/failing"
 	"github.com/parley-mesh/parley/internal/protocol"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/internal/testutil/feedtest"
 	"github.com/parley-mesh/parley/internal/testutil/simnet"
 	"github.com/parley-mesh/parley/internal/wiring"
+	"github.com/parley-mesh/parley/test/tools/fakenode"
 	"github.com/parley-mesh/parley/unicast"
 	"go.etcd.io/bbolt"
 )
 
-// fullNode is a node and a mailbox with every optional interface that an Inbox uses.
+// fullNode is a node and a mailbox that records what an Inbox does with them.
 type fullNode struct {
 	name       string
 	instance   uint64
+	id         *identity.Identity
 	maxMessage int
 	roundTrip  time.Duration
 	slots      *unicast.Slots
@@ -52,6 +56,7 @@ func newNode() *fullNode {
 }
 
 func (n *fullNode) Name() string                                                  { return n.name }
+func (n *fullNode) Identity() *identity.Identity                                  { return n.id }
 func (n *fullNode) Instance() uint64                                              { return n.instance }
 func (n *fullNode) MaxReserved() int                                              { return n.maxMessage }
 func (n *fullNode) RoundTrip(string) time.Duration                                { return n.roundTrip }
@@ -151,7 +156,7 @@ type answer[T any] struct {
 }
 
 // status returns the status with which the request was rejected, or the zero status.
-func (a answer[T]) status() (status codec.Status) {
+func (a answer[T]) status() (status wirefmt.Status) {
 	if r, ok := errors.AsType[*refusal](a.err); ok {
 		return r.ReplyStatus()
 	}
@@ -176,30 +181,32 @@ func (r receiver) encode(v interface{ Append([]byte) ([]byte, error) }) []byte {
 }
 
 // testStream must differ from every newJob ID, because the Inbox tracks running streams and jobs in one key space.
-var testStream = codec.OutboxStream{0xff}
+var testStream = wirefmt.OutboxStream{0xff}
 
-func batchAt(first uint64, items ...codec.OutboxItem) codec.OutboxBatch {
-	return codec.OutboxBatch{Stream: testStream, Acked: first - 1, First: first, Items: items}
+func batchAt(first uint64, items ...wirefmt.OutboxItem) wirefmt.OutboxBatch {
+	return wirefmt.OutboxBatch{Stream: testStream, Acked: first - 1, First: first, Items: items}
 }
 
-func streamedAt(first uint64, items ...codec.OutboxItem) codec.OutboxBatch {
-	return codec.OutboxBatch{Stream: testStream, First: first, Items: items, Streamed: true}
+func streamedAt(first uint64, items ...wirefmt.OutboxItem) wirefmt.OutboxBatch {
+	return wirefmt.OutboxBatch{Stream: testStream, First: first, Items: items, Streamed: true}
 }
 
 // withResult returns a message whose sender accepts a result of up to limit bytes.
-func withResult(body string, limit uint32) codec.OutboxItem {
+func withResult(body string, limit uint32) wirefmt.OutboxItem {
 	item := message(body)
 	item.Attempt, item.MaxOutput = 1, limit
 	return item
 }
 
-func skipped(n uint64) codec.OutboxItem { return codec.OutboxItem{Skip: n, Reason: codec.SkipGone} }
-
-func (r receiver) send(from string, batch codec.OutboxBatch) answer[codec.OutboxReply] {
-	return request(r.t.Context(), r, protocol.TopicOutbox, from, r.encode(&batch), codec.ParseOutboxReply)
+func skipped(n uint64) wirefmt.OutboxItem {
+	return wirefmt.OutboxItem{Skip: n, Reason: wirefmt.SkipGone}
 }
 
-func wantReply(t *testing.T, got answer[codec.OutboxReply], verdict codec.OutboxVerdict, last uint64) {
+func (r receiver) send(from string, batch wirefmt.OutboxBatch) answer[wirefmt.OutboxReply] {
+	return request(r.t.Context(), r, protocol.TopicOutbox, from, r.encode(&batch), wirefmt.ParseOutboxReply)
+}
+
+func wantReply(t *testing.T, got answer[wirefmt.OutboxReply], verdict wirefmt.OutboxVerdict, last uint64) {
 	t.Helper()
 	if got.err != nil || got.value.Verdict != verdict || got.value.Last != last {
 		t.Errorf("got %+v and %v, want the verdict %d after item %d", got.value, got.err, verdict, last)
@@ -207,27 +214,27 @@ func wantReply(t *testing.T, got answer[codec.OutboxReply], verdict codec.Outbox
 }
 
 // newJob returns the first attempt of the job with that number.
-func newJob(number byte, body string) *codec.OutboxJob {
-	return &codec.OutboxJob{ID: [16]byte{number}, Seq: uint64(number), Attempt: uint64(number), Instance: 1, Item: new(message(body))}
+func newJob(number byte, body string) *wirefmt.OutboxJob {
+	return &wirefmt.OutboxJob{ID: [16]byte{number}, Seq: uint64(number), Attempt: uint64(number), Instance: 1, Item: new(message(body))}
 }
 
-func (r receiver) dispatch(ctx context.Context, job *codec.OutboxJob) answer[codec.OutboxResult] {
-	return request(ctx, r, protocol.TopicOutboxJob, "front", r.encode(job), codec.ParseOutboxResult)
+func (r receiver) dispatch(ctx context.Context, job *wirefmt.OutboxJob) answer[wirefmt.OutboxResult] {
+	return request(ctx, r, protocol.TopicOutboxJob, "front", r.encode(job), wirefmt.ParseOutboxResult)
 }
 
-func (r receiver) query(job *codec.OutboxJob) answer[codec.OutboxResult] {
-	query := &codec.OutboxJob{ID: job.ID, Attempt: job.Attempt, Instance: job.Instance}
-	return request(r.t.Context(), r, protocol.TopicOutboxResult, "front", r.encode(query), codec.ParseOutboxResult)
+func (r receiver) query(job *wirefmt.OutboxJob) answer[wirefmt.OutboxResult] {
+	query := &wirefmt.OutboxJob{ID: job.ID, Attempt: job.Attempt, Instance: job.Instance}
+	return request(r.t.Context(), r, protocol.TopicOutboxResult, "front", r.encode(query), wirefmt.ParseOutboxResult)
 }
 
-func wantState(t *testing.T, got answer[codec.OutboxResult], want codec.AttemptState) {
+func wantState(t *testing.T, got answer[wirefmt.OutboxResult], want wirefmt.AttemptState) {
 	t.Helper()
 	if got.err != nil || got.value.State != want {
 		t.Errorf("got %+v and %v, want the state %d", got.value, got.err, want)
 	}
 }
 
-func wantRejection[T any](t *testing.T, got answer[T], want codec.Status) {
+func wantRejection[T any](t *testing.T, got answer[T], want wirefmt.Status) {
 	t.Helper()
 	if got.status() != want {
 		t.Errorf("got %+v and %v, want the status %v", got.value, got.err, want)
@@ -250,12 +257,12 @@ func start[T any](fn func() T) (wait func() T) {
 	return func() T { return <-done }
 }
 
-func (r receiver) startSend(from string, batch codec.OutboxBatch) func() answer[codec.OutboxReply] {
-	return start(func() answer[codec.OutboxReply] { return r.send(from, batch) })
+func (r receiver) startSend(from string, batch wirefmt.OutboxBatch) func() answer[wirefmt.OutboxReply] {
+	return start(func() answer[wirefmt.OutboxReply] { return r.send(from, batch) })
 }
 
-func (r receiver) startJob(ctx context.Context, job *codec.OutboxJob) func() answer[codec.OutboxResult] {
-	return start(func() answer[codec.OutboxResult] { return r.dispatch(ctx, job) })
+func (r receiver) startJob(ctx context.Context, job *wirefmt.OutboxJob) func() answer[wirefmt.OutboxResult] {
+	return start(func() answer[wirefmt.OutboxResult] { return r.dispatch(ctx, job) })
 }
 
 // slowJournal calls journal. If the body is a duration, it first sleeps that long. If the body is "fail", it fails
@@ -299,7 +306,7 @@ func (r receiver) overwrite(bucket, key string, value []byte) {
 	}
 }
 
-// loneDirectory is the unicast.Directory of a node that knows only itself.
+// loneDirectory is a node that knows only itself.
 type loneDirectory struct{ endpoints sync.Map }
 
 func (*loneDirectory) Name() string          { return "node1" }
@@ -331,12 +338,12 @@ func groupContext(t *testing.T) (job context.Context) {
 	defer host.Kill()
 	cfg := unicast.Config{Logger: slog.New(slog.DiscardHandler)}
 	friend.Of(&cfg).Network = host
-	m, err := unicast.Listen(new(loneDirectory), new(unicast.Mux), cfg)
+	m, err := friend.Of(new(unicast.Messenger)).Listen(fakenode.Of(new(loneDirectory)), new(unicast.Mux), cfg)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer m.Close()
-	err = m.Reserve(protocol.TopicOutboxJob, func(ctx context.Context, _ string, _ []byte) ([]byte, error) {
+	err = friend.Of(m).Reserve(protocol.TopicOutboxJob, func(ctx context.Context, _ string, _ []byte) ([]byte, error) {
 		job = context.WithoutCancel(ctx)
 		return nil, nil
 	})

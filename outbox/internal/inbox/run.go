@@ -11,11 +11,10 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/limit/timeout"
-	"github.com/parley-mesh/parley/internal/monitor/failing"
 	"github.com/parley-mesh/parley/internal/net/flush"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/outbox/internal/delivery"
 	"github.com/parley-mesh/parley/outbox/internal/store"
@@ -36,13 +35,13 @@ type run struct {
 	job   *attemptKey // nil if the message is addressed to this node rather than a group
 
 	expires    time.Time     // TTL expiry; zero if there is none
-	maxOutput  uint32        // see codec.OutboxItem
+	maxOutput  uint32        // see wirefmt.OutboxItem
 	isDetached atomic.Bool   // the handler continues without blocking the worker goroutine
 	roundTrip  time.Duration // round-trip time to the sender; 0 if unknown
 
 	ctx    *timeout.Context
 	done   chan struct{} // closed when result is set
-	result codec.OutboxResult
+	result wirefmt.OutboxResult
 
 	// then, if set, is called once after result has been set, with no lock held. It may add replies to the batch.
 	then func(*flush.Batch)
@@ -72,7 +71,7 @@ var (
 	errTooManyRuns  = fmt.Errorf("the handler is running for %d other senders", maxDirectRuns)
 )
 
-func expiryOf(it *codec.OutboxItem, sent time.Time) time.Time {
+func expiryOf(it *wirefmt.OutboxItem, sent time.Time) time.Time {
 	if it.TTL <= 0 {
 		return time.Time{}
 	}
@@ -106,10 +105,10 @@ func (b *Inbox) beginRun(parent context.Context, r *run) error {
 }
 
 // finishRun records the result of r after its handler has returned and its transaction has finished.
-func (b *Inbox) finishRun(r *run, result codec.OutboxResult, replies *flush.Batch) {
+func (b *Inbox) finishRun(r *run, result wirefmt.OutboxResult, replies *flush.Batch) {
 	r.ctx.Cancel(nil)
 	if result == resultHandled {
-		b.failing().Handled(r.topic)
+		b.mailbox.Failing().Handled(r.topic)
 	}
 	b.runs.mu.Lock()
 	isFirst := b.runs.endLocked(r, result)
@@ -121,7 +120,7 @@ func (b *Inbox) finishRun(r *run, result codec.OutboxResult, replies *flush.Batc
 }
 
 // endLocked sets the result of r, and returns false if it already had one. x.mu is held.
-func (x *runs) endLocked(r *run, result codec.OutboxResult) bool {
+func (x *runs) endLocked(r *run, result wirefmt.OutboxResult) bool {
 	if !r.ended.IsZero() {
 		return false
 	}
@@ -159,14 +158,14 @@ func (x *runs) markReported(call context.Context, key string) {
 
 // markReportedBy is like markReported, but does nothing if reply ends before the run's message. That happens if the
 // batch was empty or preceded the run's batch.
-func (x *runs) markReportedBy(call context.Context, key string, reply *codec.OutboxReply) {
+func (x *runs) markReportedBy(call context.Context, key string, reply *wirefmt.OutboxReply) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	r := x.unreported[key]
 	if r == nil || call.Err() != nil {
 		return
 	}
-	endsBefore := reply.Verdict == codec.OutboxGap || reply.Verdict == codec.OutboxTaken && reply.Last < r.seq
+	endsBefore := reply.Verdict == wirefmt.OutboxGap || reply.Verdict == wirefmt.OutboxTaken && reply.Last < r.seq
 	if !endsBefore {
 		delete(x.unreported, key)
 		x.changed.Notify()
@@ -199,22 +198,22 @@ func (x *runs) cancelAll() (cancelled []*run) {
 }
 
 var (
-	resultHandled = codec.OutboxResult{State: codec.AttemptHandled}
-	resultStopped = codec.OutboxResult{State: codec.AttemptLost, Note: codec.NoteStopped, Text: "it shut down while the handler was running"}
+	resultHandled = wirefmt.OutboxResult{State: wirefmt.AttemptHandled}
+	resultStopped = wirefmt.OutboxResult{State: wirefmt.AttemptLost, Note: wirefmt.NoteStopped, Text: "it shut down while the handler was running"}
 
 	// resultInterrupted is the equivalent of resultStopped when only a worker process shuts down and the node keeps
 	// running.
-	resultInterrupted = codec.OutboxResult{
-		State: codec.AttemptLost, Note: codec.NoteStopped, Text: delivery.MarkUnreported(wiring.ErrInterrupted.Error()),
+	resultInterrupted = wirefmt.OutboxResult{
+		State: wirefmt.AttemptLost, Note: wirefmt.NoteStopped, Text: delivery.MarkUnreported(wiring.ErrInterrupted.Error()),
 	}
 )
 
-func notStored(err error) codec.OutboxResult {
-	return codec.OutboxResult{State: codec.AttemptLost, Text: "the result could not be stored: " + err.Error()}
+func notStored(err error) wirefmt.OutboxResult {
+	return wirefmt.OutboxResult{State: wirefmt.AttemptLost, Text: "the result could not be stored: " + err.Error()}
 }
 
-func (b *Inbox) resultOf(r *run, err error) codec.OutboxResult {
-	result := codec.OutboxResult{State: codec.AttemptFailed, Text: strings.ToValidUTF8(r.ctx.Explain(err).Error(), "\ufffd")}
+func (b *Inbox) resultOf(r *run, err error) wirefmt.OutboxResult {
+	result := wirefmt.OutboxResult{State: wirefmt.AttemptFailed, Text: strings.ToValidUTF8(r.ctx.Explain(err).Error(), "\ufffd")}
 	interrupted := errors.Is(err, unicast.ErrNoResult) || errors.Is(err, context.Canceled)
 	switch cause := context.Cause(r.ctx); {
 	case cause == store.ErrClosed, interrupted && b.runs.isClosed():
@@ -226,29 +225,29 @@ func (b *Inbox) resultOf(r *run, err error) codec.OutboxResult {
 	case b.isOwnStoreFault(err): // the message is not at fault, so it must not use up an attempt
 		return notStored(err)
 	case cause == errExpired: // the sender will dead-letter the message
-		return codec.OutboxResult{State: codec.AttemptNotBegun, Text: errExpired.Error()}
+		return wirefmt.OutboxResult{State: wirefmt.AttemptNotBegun, Text: errExpired.Error()}
 	case errors.Is(err, ErrNotNow):
 		b.count(&b.stats.NotNow, 1)
-		result.State = codec.AttemptNotBegun
+		result.State = wirefmt.AttemptNotBegun
 		if pause := b.cfg.DelayOf(err); pause > 0 {
 			result.Pause = pause
 		} else if errors.As(err, new(clearedError)) {
 			result.Pause = clearedDelay
 		} else if errors.Is(err, unicast.ErrNoListener) {
-			result.Note = codec.NoteNoListener
+			result.Note = wirefmt.NoteNoListener
 		} else if !errors.Is(err, unicast.ErrBusy) && !errors.Is(err, errWorkerNotIdle) {
-			b.failing().Failed(r.topic, result.Text, true)
+			b.mailbox.Failing().Failed(r.topic, result.Text, true)
 		}
 		return result
 	case errors.Is(err, ErrNever):
-		result.Note = codec.NoteNever
+		result.Note = wirefmt.NoteNever
 	default:
-		b.failing().FailedJob(r.topic, r.jobID(), result.Text, false)
+		b.mailbox.Failing().FailedJob(r.topic, r.jobID(), result.Text, false)
 		if errors.Is(err, unicast.ErrNoResult) || errors.Is(cause, context.DeadlineExceeded) {
 			result.Text = delivery.MarkUnreported(result.Text)
 		}
 		if r.job != nil && errors.As(err, new(wiring.CrashError)) {
-			result.State = codec.AttemptLost
+			result.State = wirefmt.AttemptLost
 		}
 	}
 	b.count(&b.stats.Failures, 1)
@@ -275,13 +274,6 @@ func (r *run) jobID() string {
 	return r.key
 }
 
-func (b *Inbox) failing() *failing.Table {
-	if m := b.deps.recorder; m != nil {
-		return m.Failing()
-	}
-	return nil
-}
-
 // awaitRun makes a batch wait until the handler for its stream has finished, or rejects the batch as busy. The first
 // rejection comes quickly, so that the sender starts to poll protocol.TopicOutboxRun. A sender whose poll fails
 // resends its batch instead, so each further wait is longer.
@@ -303,7 +295,7 @@ func (b *Inbox) awaitRun(ctx context.Context, r *run, streamed bool) error {
 	case <-time.After(hold):
 	}
 	elapsed, _ := r.ctx.Elapsed()
-	return &refusal{codec.StatusBusy, fmt.Errorf("%w: the handler has been running for %v", unicast.ErrBusy, elapsed.Round(time.Second))}
+	return &refusal{wirefmt.StatusBusy, fmt.Errorf("%w: the handler has been running for %v", unicast.ErrBusy, elapsed.Round(time.Second))}
 }
 
 // cancel cancels the context of r after its message was removed, and reports whether the work has received the
@@ -327,15 +319,15 @@ func (b *Inbox) answerRun(ctx context.Context, peer string, body []byte) ([]byte
 	if err != nil {
 		return nil, err
 	}
-	asked, err := codec.ParseOutboxRun(body)
+	asked, err := wirefmt.ParseOutboxRun(body)
 	if err != nil {
 		b.count(&b.stats.Malformed, 1)
-		return nil, &refusal{codec.StatusMalformed, err}
+		return nil, &refusal{wirefmt.StatusMalformed, err}
 	}
-	if !b.allowsSome(ctx) {
-		return nil, &refusal{codec.StatusForbidden, unicast.ErrForbidden}
+	if !b.mailbox.AllowsSome(ctx, "outbox") {
+		return nil, &refusal{wirefmt.StatusForbidden, unicast.ErrForbidden}
 	}
-	none := codec.OutboxRun{ID: asked.ID}.Append(nil)
+	none := wirefmt.OutboxRun{ID: asked.ID}.Append(nil)
 	r, _ := b.runs.find(watermarkKey(src.sender, asked.ID))
 	switch {
 	case r == nil:
@@ -358,5 +350,5 @@ func (b *Inbox) answerRun(ctx context.Context, peer string, body []byte) ([]byte
 		}
 	}
 	elapsed, queued := r.ctx.Elapsed()
-	return codec.OutboxRun{ID: asked.ID, Seq: r.seq, Queued: queued, Elapsed: elapsed}.Append(nil), nil
+	return wirefmt.OutboxRun{ID: asked.ID, Seq: r.seq, Queued: queued, Elapsed: elapsed}.Append(nil), nil
 }

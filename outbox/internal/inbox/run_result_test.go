@@ -12,8 +12,8 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/limit/timeout"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/outbox/internal/delivery"
 	"github.com/parley-mesh/parley/outbox/internal/store"
@@ -21,38 +21,38 @@ import (
 )
 
 func TestHandlerErrorsReachTheSender(t *testing.T) {
-	const failed, notNow = codec.OutboxFailed, codec.OutboxNotNow
+	const failed, notNow = wirefmt.OutboxFailed, wirefmt.OutboxNotNow
 	boom := errors.New("boom")
 	for _, tc := range []struct {
 		name string
 		err  error
 		exit func()
 
-		verdict    codec.OutboxVerdict // expected for a message addressed to the node
-		note       codec.OutboxNote
+		verdict    wirefmt.OutboxVerdict // expected for a message addressed to the node
+		note       wirefmt.OutboxNote
 		pause      time.Duration
 		unreported bool
-		status     codec.Status       // expected rejection of a job
-		answer     codec.AttemptState // expected reply to a job that is not rejected
-		queried    codec.AttemptState
+		status     wirefmt.Status       // expected rejection of a job
+		answer     wirefmt.AttemptState // expected reply to a job that is not rejected
+		queried    wirefmt.AttemptState
 
 		failures, deferrals uint64
 		inStatusReport      bool
 	}{
-		{name: "error", err: boom, verdict: failed, status: codec.StatusHandlerError, queried: codec.AttemptFailed, failures: 1, inStatusReport: true},
-		{name: "panic", exit: func() { panic("boom") }, verdict: failed, status: codec.StatusHandlerError, queried: codec.AttemptFailed, failures: 1, inStatusReport: true},
-		{name: "Goexit", exit: runtime.Goexit, verdict: failed, status: codec.StatusHandlerError, queried: codec.AttemptFailed, failures: 1, inStatusReport: true},
-		{name: "own cancellation", err: context.Canceled, verdict: failed, status: codec.StatusHandlerError, queried: codec.AttemptFailed, failures: 1, inStatusReport: true},
-		{name: "another disabled store", err: &store.DisabledError{Reason: "boom"}, verdict: failed, status: codec.StatusHandlerError, queried: codec.AttemptFailed, failures: 1, inStatusReport: true},
-		{name: "no result", err: unicast.ErrNoResult, verdict: failed, unreported: true, status: codec.StatusHandlerError, queried: codec.AttemptFailed, failures: 1, inStatusReport: true},
-		{name: "never", err: ErrNever, verdict: failed, note: codec.NoteNever, answer: codec.AttemptFailed, queried: codec.AttemptFailed, failures: 1},
-		{name: "crash", err: wiring.CrashError{Err: boom}, verdict: failed, answer: codec.AttemptPending, queried: codec.AttemptLost, failures: 1, inStatusReport: true},
-		{name: "crash without a result", err: wiring.CrashError{Err: unicast.ErrNoResult}, verdict: failed, unreported: true, answer: codec.AttemptLost, queried: codec.AttemptLost, failures: 1, inStatusReport: true},
-		{name: "interrupted", err: wiring.ErrInterrupted, verdict: notNow, note: codec.NoteStopped, unreported: true, answer: codec.AttemptLost, queried: codec.AttemptLost},
-		{name: "not now", err: ErrNotNow, verdict: notNow, status: codec.StatusNoHandler, queried: codec.AttemptNotBegun, deferrals: 1, inStatusReport: true},
-		{name: "pause", err: pauseError(time.Minute), verdict: notNow, pause: time.Minute, answer: codec.AttemptNotBegun, queried: codec.AttemptNotBegun, deferrals: 1},
-		{name: "busy", err: errors.Join(ErrNotNow, unicast.ErrBusy), verdict: notNow, status: codec.StatusBusy, queried: codec.AttemptNotBegun, deferrals: 1},
-		{name: "no listener", err: errors.Join(ErrNotNow, unicast.ErrNoListener), verdict: notNow, note: codec.NoteNoListener, status: codec.StatusNoHandler, queried: codec.AttemptNotBegun, deferrals: 1},
+		{name: "error", err: boom, verdict: failed, status: wirefmt.StatusHandlerError, queried: wirefmt.AttemptFailed, failures: 1, inStatusReport: true},
+		{name: "panic", exit: func() { panic("boom") }, verdict: failed, status: wirefmt.StatusHandlerError, queried: wirefmt.AttemptFailed, failures: 1, inStatusReport: true},
+		{name: "Goexit", exit: runtime.Goexit, verdict: failed, status: wirefmt.StatusHandlerError, queried: wirefmt.AttemptFailed, failures: 1, inStatusReport: true},
+		{name: "own cancellation", err: context.Canceled, verdict: failed, status: wirefmt.StatusHandlerError, queried: wirefmt.AttemptFailed, failures: 1, inStatusReport: true},
+		{name: "another disabled store", err: &store.DisabledError{Reason: "boom"}, verdict: failed, status: wirefmt.StatusHandlerError, queried: wirefmt.AttemptFailed, failures: 1, inStatusReport: true},
+		{name: "no result", err: unicast.ErrNoResult, verdict: failed, unreported: true, status: wirefmt.StatusHandlerError, queried: wirefmt.AttemptFailed, failures: 1, inStatusReport: true},
+		{name: "never", err: ErrNever, verdict: failed, note: wirefmt.NoteNever, answer: wirefmt.AttemptFailed, queried: wirefmt.AttemptFailed, failures: 1},
+		{name: "crash", err: wiring.CrashError{Err: boom}, verdict: failed, answer: wirefmt.AttemptPending, queried: wirefmt.AttemptLost, failures: 1, inStatusReport: true},
+		{name: "crash without a result", err: wiring.CrashError{Err: unicast.ErrNoResult}, verdict: failed, unreported: true, answer: wirefmt.AttemptLost, queried: wirefmt.AttemptLost, failures: 1, inStatusReport: true},
+		{name: "interrupted", err: wiring.ErrInterrupted, verdict: notNow, note: wirefmt.NoteStopped, unreported: true, answer: wirefmt.AttemptLost, queried: wirefmt.AttemptLost},
+		{name: "not now", err: ErrNotNow, verdict: notNow, status: wirefmt.StatusNoHandler, queried: wirefmt.AttemptNotBegun, deferrals: 1, inStatusReport: true},
+		{name: "pause", err: pauseError(time.Minute), verdict: notNow, pause: time.Minute, answer: wirefmt.AttemptNotBegun, queried: wirefmt.AttemptNotBegun, deferrals: 1},
+		{name: "busy", err: errors.Join(ErrNotNow, unicast.ErrBusy), verdict: notNow, status: wirefmt.StatusBusy, queried: wirefmt.AttemptNotBegun, deferrals: 1},
+		{name: "no listener", err: errors.Join(ErrNotNow, unicast.ErrNoListener), verdict: notNow, note: wirefmt.NoteNoListener, status: wirefmt.StatusNoHandler, queried: wirefmt.AttemptNotBegun, deferrals: 1},
 	} {
 		runSimulated(t, tc.name, func(t *testing.T) {
 			r := newReceiver(t, func(ctx context.Context, tx *Tx, m Message) error {
@@ -83,7 +83,7 @@ func TestHandlerErrorsReachTheSender(t *testing.T) {
 			wantState(t, queried, tc.queried)
 			wantEqual(t, "queried pause", queried.value.Pause, tc.pause)
 
-			wantState(t, r.dispatch(group, newJob(2, "good")), codec.AttemptHandled)
+			wantState(t, r.dispatch(group, newJob(2, "good")), wirefmt.AttemptHandled)
 			wantEffects(t, r.Inbox, "good")
 			wantEqual(t, "streaks after a success", len(r.node.streaks.Streaks()), 0)
 		})
@@ -105,9 +105,9 @@ func TestGroupTimeoutAppliesOnlyToConcurrentJobs(t *testing.T) {
 		runSimulated(t, fmt.Sprint("concurrent=", concurrent), func(t *testing.T) {
 			r := newReceiver(t, slowJournal, Config{Concurrent: concurrent, HandleTimeout: 300 * time.Millisecond, GroupTimeout: 700 * time.Millisecond})
 			group := groupContext(t)
-			wantState(t, r.dispatch(group, newJob(1, "1ms")), codec.AttemptHandled)
+			wantState(t, r.dispatch(group, newJob(1, "1ms")), wirefmt.AttemptHandled)
 			reply := r.send("front", batchAt(1, message("1h")))
-			wantReply(t, reply, codec.OutboxFailed, 0)
+			wantReply(t, reply, wirefmt.OutboxFailed, 0)
 			if reply.took != 300*time.Millisecond || !delivery.IsUnreported(reply.value.Text) || !strings.Contains(reply.value.Text, "HandleTimeout") {
 				t.Errorf("got %+v, want a timeout that names its setting", reply)
 			}
@@ -118,7 +118,7 @@ func TestGroupTimeoutAppliesOnlyToConcurrentJobs(t *testing.T) {
 }
 
 func TestMessageExpiresWhileItsHandlerWaitsForASlot(t *testing.T) {
-	for ttl, want := range map[time.Duration]codec.OutboxVerdict{0: codec.OutboxTaken, 100 * time.Millisecond: codec.OutboxNotNow, time.Second: codec.OutboxTaken} {
+	for ttl, want := range map[time.Duration]wirefmt.OutboxVerdict{0: wirefmt.OutboxTaken, 100 * time.Millisecond: wirefmt.OutboxNotNow, time.Second: wirefmt.OutboxTaken} {
 		runSimulated(t, ttl.String(), func(t *testing.T) {
 			r := newReceiver(t, func(ctx context.Context, tx *Tx, m Message) error {
 				defer timeout.Pause(ctx)()
@@ -146,10 +146,10 @@ func TestLossOfTheFileIsNotAFailureOfTheJob(t *testing.T) {
 			return journal(ctx, tx, m)
 		}, Config{})
 		group := groupContext(t)
-		wantState(t, r.dispatch(group, newJob(1, "")), codec.AttemptPending)
+		wantState(t, r.dispatch(group, newJob(1, "")), wirefmt.AttemptPending)
 		if s := r.Stats(); s.Failures != 0 || s.Disabled == "" {
 			t.Errorf("got %+v, want a disabled store and no failure", s)
 		}
-		wantRejection(t, r.dispatch(group, newJob(2, "")), codec.StatusNoHandler)
+		wantRejection(t, r.dispatch(group, newJob(2, "")), wirefmt.StatusNoHandler)
 	})
 }

@@ -30,25 +30,16 @@ const (
 
 // serveRuns lets senders query running handlers, even while the mailbox shuts down.
 func (b *Inbox) serveRuns() error {
-	m := b.deps.lingering
-	if m == nil {
-		return nil
-	}
-	m.Linger(lingerer{b, m})
+	b.mailbox.Linger(lingerer{b})
 	return b.mailbox.Reserve(protocol.TopicOutboxRun, b.answerRun)
 }
 
 func (b *Inbox) stopServingRuns() {
-	if m := b.deps.lingering; m != nil {
-		m.Linger(nil)
-		_ = b.mailbox.Reserve(protocol.TopicOutboxRun, nil)
-	}
+	b.mailbox.Linger(nil)
+	_ = b.mailbox.Reserve(protocol.TopicOutboxRun, nil)
 }
 
-type lingerer struct {
-	*Inbox
-	links lingeringMailbox
-}
+type lingerer struct{ *Inbox }
 
 func (lingerer) Topics() []string {
 	return []string{protocol.TopicOutbox, protocol.TopicOutboxResult, protocol.TopicOutboxRun}
@@ -96,7 +87,7 @@ func (b lingerer) Drain(ctx context.Context) (interrupted int) {
 }
 
 func (b lingerer) tripTime(r *run) time.Duration {
-	return reportTrips * max(r.roundTrip, b.links.RoundTrip(r.from))
+	return reportTrips * max(r.roundTrip, b.mailbox.RoundTrip(r.from))
 }
 
 func (x *runs) awaitIdle(ctx context.Context) {

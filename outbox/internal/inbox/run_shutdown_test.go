@@ -7,10 +7,9 @@ import (
 	"testing/synctest"
 	"time"
 
-	"go.etcd.io/bbolt"
-
-	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/outbox/internal/store"
+	"go.etcd.io/bbolt"
 )
 
 // Durations are rounded to tripError, so that tests can ignore the short simulated round trip (see groupContext) that
@@ -36,9 +35,9 @@ func TestShutdownLetsHandlersFinishAndStartsNoOthers(t *testing.T) {
 		job := r.startJob(group, newJob(1, "5m"))
 		wantEqual(t, "running", r.node.lingerer.Running(), true)
 		drained := start(func() answer[int] { return r.drain(0) })
-		wantRejection(t, r.send("front", batchAt(1, message("late"))), codec.StatusClosing)
-		wantRejection(t, r.dispatch(group, newJob(2, "late")), codec.StatusNoHandler)
-		wantState(t, job(), codec.AttemptHandled)
+		wantRejection(t, r.send("front", batchAt(1, message("late"))), wirefmt.StatusClosing)
+		wantRejection(t, r.dispatch(group, newJob(2, "late")), wirefmt.StatusNoHandler)
+		wantState(t, job(), wirefmt.AttemptHandled)
 		wantEqual(t, "shutdown", drained(), answer[int]{took: 5 * time.Minute})
 		wantEffects(t, r.Inbox, "5m")
 	})
@@ -57,8 +56,8 @@ func TestShutdownReservesTimeForReports(t *testing.T) {
 			job := r.startJob(group, newJob(1, "10m"))
 			wantEqual(t, "interrupted", r.drain(tc.limit).value, 1)
 			got := job()
-			wantState(t, got, codec.AttemptLost)
-			wantEqual(t, "note", got.value.Note, codec.NoteStopped)
+			wantState(t, got, wirefmt.AttemptLost)
+			wantEqual(t, "note", got.value.Note, wirefmt.NoteStopped)
 			wantEqual(t, "time of the handler", got.took.Round(tripError), tc.cancelled)
 			wantEqual(t, "failures", r.Stats().Failures, 0)
 		})
@@ -75,19 +74,19 @@ func TestAbandonedJobDoesNotCommitAndTheNextInstanceKnowsWhy(t *testing.T) {
 				return journal(ctx, tx, m)
 			}, Config{Concurrent: true})
 		}
-		r, jobs := open(), []*codec.OutboxJob{newJob(1, ""), newJob(2, "")}
+		r, jobs := open(), []*wirefmt.OutboxJob{newJob(1, ""), newJob(2, "")}
 		for _, job := range jobs {
 			result := r.startJob(group, job)
 			wantEqual(t, "shutdown", r.drain(10*time.Second), answer[int]{value: 1, took: 9500 * time.Millisecond})
-			wantEqual(t, "note", result().value.Note, codec.NoteStopped)
+			wantEqual(t, "note", result().value.Note, wirefmt.NoteStopped)
 			time.Sleep(time.Minute)
 			r.Close()
 
 			r = open()
-			wantEqual(t, "note at the next instance", r.query(job).value.Note, codec.NoteStopped)
+			wantEqual(t, "note at the next instance", r.query(job).value.Note, wirefmt.NoteStopped)
 			wantEffects(t, r.Inbox)
 		}
-		wantEqual(t, "note from the shutdown before the last", r.query(jobs[0]).value.Note, codec.NoteNone)
+		wantEqual(t, "note from the shutdown before the last", r.query(jobs[0]).value.Note, wirefmt.NoteNone)
 	})
 }
 
@@ -100,7 +99,7 @@ func TestShutdownWaitsForACommitThatHasStarted(t *testing.T) {
 		})
 		job := r.startJob(group, newJob(1, "a"))
 		wantEqual(t, "shutdown", r.drain(10*time.Second), answer[int]{took: 9700 * time.Millisecond})
-		wantState(t, job(), codec.AttemptHandled)
+		wantState(t, job(), wirefmt.AttemptHandled)
 	})
 }
 
@@ -125,7 +124,7 @@ func TestShutdownKeepsAResultUntilItsSenderCollectsIt(t *testing.T) {
 			drained := start(func() answer[int] { return r.drain(time.Minute) })
 			if tc.collect {
 				time.Sleep(time.Second)
-				wantReply(t, r.send(from, batch), codec.OutboxTaken, 1)
+				wantReply(t, r.send(from, batch), wirefmt.OutboxTaken, 1)
 			}
 			wantEqual(t, "shutdown", drained(), answer[int]{took: tc.want})
 		})
@@ -136,11 +135,11 @@ func TestShutdownWaitsForTheQueryOfASenderThatHasStoppedListening(t *testing.T) 
 	synctest.Test(t, func(t *testing.T) {
 		r, job := newReceiver(t, slowJournal, Config{}), newJob(1, "30s")
 		result := r.startJob(groupContext(t), job)
-		wantState(t, r.query(job), codec.AttemptPending)
+		wantState(t, r.query(job), wirefmt.AttemptPending)
 		result()
 		drained := start(func() answer[int] { return r.drain(time.Minute) })
 		time.Sleep(time.Second)
-		wantState(t, r.query(job), codec.AttemptHandled)
+		wantState(t, r.query(job), wirefmt.AttemptHandled)
 		wantEqual(t, "shutdown", drained().took, time.Second)
 	})
 }
@@ -156,8 +155,8 @@ func TestCloseCancelsHandlersButCommitsThoseThatSucceed(t *testing.T) {
 		}, Config{Concurrent: true})
 		succeeds, fails := r.startJob(group, newJob(1, "a")), r.startJob(group, newJob(2, "fail"))
 		r.Close()
-		wantState(t, succeeds(), codec.AttemptHandled)
-		wantEqual(t, "note", fails().value.Note, codec.NoteStopped)
+		wantState(t, succeeds(), wirefmt.AttemptHandled)
+		wantEqual(t, "note", fails().value.Note, wirefmt.NoteStopped)
 		wantEffects(t, node.open(t, dir, journal, Config{}).Inbox, "a")
 	})
 }

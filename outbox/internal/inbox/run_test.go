@@ -7,15 +7,15 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/limit/timeout"
 	"github.com/parley-mesh/parley/internal/protocol"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/outbox/internal/delivery"
 )
 
-func (r receiver) poll(from string, asked codec.OutboxRun) answer[codec.OutboxRun] {
+func (r receiver) poll(from string, asked wirefmt.OutboxRun) answer[wirefmt.OutboxRun] {
 	asked.ID = testStream
-	return request(r.t.Context(), r, protocol.TopicOutboxRun, from, asked.Append(nil), codec.ParseOutboxRun)
+	return request(r.t.Context(), r, protocol.TopicOutboxRun, from, asked.Append(nil), wirefmt.ParseOutboxRun)
 }
 
 func TestSenderPollsItsRunningHandler(t *testing.T) {
@@ -24,18 +24,18 @@ func TestSenderPollsItsRunningHandler(t *testing.T) {
 		r.send("front", batchAt(1, message("30s")))
 		for i, step := range []struct {
 			from          string
-			asked         codec.OutboxRun
+			asked         wirefmt.OutboxRun
 			seq           uint64
 			hold, elapsed time.Duration
 		}{
-			{"other", codec.OutboxRun{Seq: 1, Cancel: true}, 0, 0, 0},
-			{"front", codec.OutboxRun{}, 1, 0, time.Second},
-			{"front", codec.OutboxRun{Seq: 2, Cancel: true}, 1, 0, time.Second},
-			{"front", codec.OutboxRun{Seq: 1, Queued: true}, 1, time.Second, 2 * time.Second},
-			{"front", codec.OutboxRun{Seq: 1}, 1, 20 * time.Second, 22 * time.Second},
-			{"front", codec.OutboxRun{Seq: 1}, 0, 8 * time.Second, 0},
+			{"other", wirefmt.OutboxRun{Seq: 1, Cancel: true}, 0, 0, 0},
+			{"front", wirefmt.OutboxRun{}, 1, 0, time.Second},
+			{"front", wirefmt.OutboxRun{Seq: 2, Cancel: true}, 1, 0, time.Second},
+			{"front", wirefmt.OutboxRun{Seq: 1, Queued: true}, 1, time.Second, 2 * time.Second},
+			{"front", wirefmt.OutboxRun{Seq: 1}, 1, 20 * time.Second, 22 * time.Second},
+			{"front", wirefmt.OutboxRun{Seq: 1}, 0, 8 * time.Second, 0},
 		} {
-			want := answer[codec.OutboxRun]{value: codec.OutboxRun{ID: testStream, Seq: step.seq, Elapsed: step.elapsed}, took: step.hold}
+			want := answer[wirefmt.OutboxRun]{value: wirefmt.OutboxRun{ID: testStream, Seq: step.seq, Elapsed: step.elapsed}, took: step.hold}
 			wantEqual(t, fmt.Sprint("step ", i), r.poll(step.from, step.asked), want)
 		}
 	})
@@ -65,7 +65,7 @@ func TestSenderCancelsItsRunningHandler(t *testing.T) {
 				return ctx.Err()
 			}, Config{})
 			r.send("front", batchAt(1, message("")))
-			got := r.poll("front", codec.OutboxRun{Seq: 1, Cancel: true})
+			got := r.poll("front", wirefmt.OutboxRun{Seq: 1, Cancel: true})
 			wantEqual(t, "confirmed", got.value.Seq == 1, tc.confirmed)
 			wantEqual(t, "wait", got.took, tc.wait)
 			time.Sleep(2 * time.Minute)
@@ -87,12 +87,12 @@ func TestRunsAreLimitedOnlyForMessagesToTheNode(t *testing.T) {
 				break
 			}
 		}
-		wantState(t, r.dispatch(group, newJob(1, "job")), codec.AttemptHandled)
-		wantReply(t, r.send("front", batchAt(1, message("a"))), codec.OutboxNotNow, 0)
+		wantState(t, r.dispatch(group, newJob(1, "job")), wirefmt.AttemptHandled)
+		wantReply(t, r.send("front", batchAt(1, message("a"))), wirefmt.OutboxNotNow, 0)
 		for i, run := range running {
 			r.finishRun(run, resultHandled, nil)
 			if i == 0 {
-				wantReply(t, r.send("front", batchAt(1, message("a"))), codec.OutboxTaken, 1)
+				wantReply(t, r.send("front", batchAt(1, message("a"))), wirefmt.OutboxTaken, 1)
 			}
 		}
 	})

@@ -7,8 +7,8 @@ import (
 	"log/slog"
 	"slices"
 
-	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/auth/access"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 	"github.com/parley-mesh/parley/outbox/internal/delivery"
 )
@@ -31,13 +31,13 @@ func (b *Inbox) cutSource(ctx context.Context, peer string, request []byte) (sou
 	switch {
 	case err != nil:
 		b.count(&b.stats.Malformed, 1)
-		return source{}, nil, &refusal{codec.StatusMalformed, err}
+		return source{}, nil, &refusal{wirefmt.StatusMalformed, err}
 	case header.Sender == "":
 		return source{peer: peer, sender: peer, origin: peer}, rest, nil
-	case b.policy.IsSecured(ctx) && !b.isServer(ctx, peer):
+	case b.node.Identity() != nil && !b.isServer(ctx, peer):
 		err := fmt.Errorf(wiretext.ServerNotListed+"%s; restart it with the same --outbox-at as %[1]s (in Go, InboxConfig.OutboxAt)", peer)
 		b.quiet.Warn("job rejected", slog.String("peer", peer), slog.Any("err", err))
-		return source{}, nil, &refusal{codec.StatusNoHandler, err} // the job waits, without using an attempt
+		return source{}, nil, &refusal{wirefmt.StatusNoHandler, err} // the job waits, without using an attempt
 	}
 	return source{peer: peer, sender: header.Sender, origin: header.Origin}, rest, nil
 }
@@ -57,22 +57,22 @@ func (b *Inbox) isServer(ctx context.Context, peer string) bool {
 
 // checkJobPolicy applies the policy to a job. For a shared job, both the outbox's host and the job's origin must be
 // allowed, so that neither gains the rights of the other. Any error is a *refusal.
-func (b *Inbox) checkJobPolicy(ctx context.Context, src source, it *codec.OutboxItem) error {
+func (b *Inbox) checkJobPolicy(ctx context.Context, src source, it *wirefmt.OutboxItem) error {
 	err := b.checkPolicy(ctx, src.peer, it)
 	switch {
 	case !src.isShared() && err == nil:
 		return nil
 	case !src.isShared():
-		return &refusal{codec.StatusForbidden, err}
+		return &refusal{wirefmt.StatusForbidden, err}
 	case err != nil:
 		// With this status, the server lets the job wait without using an attempt.
-		return &refusal{codec.StatusNoHandler, fmt.Errorf("%w; %s%s", err, src.peer, wiretext.ServerForbidden)}
+		return &refusal{wirefmt.StatusNoHandler, fmt.Errorf("%w; %s%s", err, src.peer, wiretext.ServerForbidden)}
 	case src.origin == "":
-		return &refusal{codec.StatusForbidden, errors.New("the job has no origin")}
+		return &refusal{wirefmt.StatusForbidden, errors.New("the job has no origin")}
 	}
 	origin := delivery.OriginName(src.origin)
 	if err := b.checkPolicy(access.OnBehalfOf(ctx, src.origin), origin, it); err != nil {
-		return &refusal{codec.StatusForbidden, fmt.Errorf("%w; the job was stored by %s", err, origin)}
+		return &refusal{wirefmt.StatusForbidden, fmt.Errorf("%w; the job was stored by %s", err, origin)}
 	}
 	return nil
 }

@@ -9,13 +9,12 @@ import (
 	"slices"
 	"time"
 
-	"go.etcd.io/bbolt"
-
-	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/net/flush"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/outbox/internal/delivery"
 	"github.com/parley-mesh/parley/outbox/internal/store"
+	"go.etcd.io/bbolt"
 )
 
 // Messages that are handled together share a commit, so the first one waits for the last. To bound that wait, the
@@ -32,7 +31,7 @@ const maxCommitDelay = 8 * time.Millisecond
 // transaction.
 type op struct {
 	from    string
-	batch   codec.OutboxBatch
+	batch   wirefmt.OutboxBatch
 	size    int
 	arrived time.Time
 	sent    time.Time       // from when the items' times to live count
@@ -54,7 +53,7 @@ type op struct {
 	outputBytes int64 // size of the outputs in reply
 
 	ctx   context.Context // the caller's context; the op is not started once it is done
-	reply codec.OutboxReply
+	reply wirefmt.OutboxReply
 	store.Completion
 
 	// then, if set, is called by the worker after the op has finished, and must not block. The replies that it adds to the
@@ -67,7 +66,7 @@ func (b *Inbox) enqueue(j *op) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.ended || b.closed && !j.ofHandler {
-		return &refusal{codec.StatusClosing, store.ErrClosed}
+		return &refusal{wirefmt.StatusClosing, store.ErrClosed}
 	}
 	// Limit each sender's share of the queue, so that it cannot crowd out the others.
 	share, maxShare := b.shares[j.from], b.cfg.MaxWaiting/4
@@ -77,7 +76,7 @@ func (b *Inbox) enqueue(j *op) error {
 	isFull := b.waiting > 0 && b.waiting+j.size > b.cfg.MaxWaiting || share > 0 && share+j.size > maxShare
 	if j.update == nil && isFull {
 		b.count(&b.stats.Busy, 1)
-		return &refusal{codec.StatusBusy, fmt.Errorf("%d bytes are waiting for the handler, %d of them from this node", b.waiting, share)}
+		return &refusal{wirefmt.StatusBusy, fmt.Errorf("%d bytes are waiting for the handler, %d of them from this node", b.waiting, share)}
 	}
 	j.Done = make(chan struct{})
 	b.addWaitingLocked(j, j.size)
@@ -343,7 +342,7 @@ func (g *sharedCommit) run(j *op) {
 		j.Err = g.update(j)
 	default:
 		g.batch(j)
-		if j.batch.Streamed && !j.parked && (j.reply.Verdict != codec.OutboxTaken || j.hasFullReply()) {
+		if j.batch.Streamed && !j.parked && (j.reply.Verdict != wirefmt.OutboxTaken || j.hasFullReply()) {
 			g.stopped = append(g.stopped, watermarkKey(j.from, j.batch.Stream))
 		}
 	}

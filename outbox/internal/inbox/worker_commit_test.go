@@ -8,7 +8,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/outbox/internal/store"
 )
 
@@ -59,8 +59,8 @@ func TestCommitIsDueAfterSomeTimeOrSize(t *testing.T) {
 			}
 			return slowJournal(ctx, tx, m)
 		}, Config{})
-		wantReply(t, r.send("slow", batchAt(1, message("19ms"), message("1ms"), message(""))), codec.OutboxTaken, 2)
-		wantReply(t, r.send("large", batchAt(1, message("2 MiB"), message("2 MiB"), message("1 byte"), message(""))), codec.OutboxTaken, 3)
+		wantReply(t, r.send("slow", batchAt(1, message("19ms"), message("1ms"), message(""))), wirefmt.OutboxTaken, 2)
+		wantReply(t, r.send("large", batchAt(1, message("2 MiB"), message("2 MiB"), message("1 byte"), message(""))), wirefmt.OutboxTaken, 3)
 	})
 }
 
@@ -89,7 +89,7 @@ func TestFinishedJobDoesNotWaitForASlowHandlerBehindIt(t *testing.T) {
 }
 
 func TestWaitingBytesAreLimitedPerSenderAndInTotal(t *testing.T) {
-	size := codec.OutboxBatchSize + store.RecordOverhead
+	size := wirefmt.OutboxBatchSize + store.RecordOverhead
 	for streamed, share := range map[bool]int{false: 2, true: 4} {
 		runSimulated(t, fmt.Sprint("streamed=", streamed), func(t *testing.T) {
 			r := newReceiver(t, journal, Config{MaxWaiting: 8 * size})

@@ -11,7 +11,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
@@ -23,12 +23,12 @@ func TestStreamedBatchWaitsForThoseBeforeIt(t *testing.T) {
 		var wg sync.WaitGroup
 		for _, seq := range []uint64{3, 9, 2, 4, 1} {
 			wg.Go(func() {
-				item := codec.OutboxItem{Put: time.Now(), Topic: "topic", Body: fmt.Append(nil, seq)}
-				body, _ := (&codec.OutboxBatch{Stream: stream, First: seq, Streamed: true, Items: []codec.OutboxItem{item}}).Append(nil)
+				item := wirefmt.OutboxItem{Put: time.Now(), Topic: "topic", Body: fmt.Append(nil, seq)}
+				body, _ := (&wirefmt.OutboxBatch{Stream: stream, First: seq, Streamed: true, Items: []wirefmt.OutboxItem{item}}).Append(nil)
 				answer, err := b.Accept(t.Context(), "node1", body)
-				reply, _ := codec.ParseOutboxReply(answer)
+				reply, _ := wirefmt.ParseOutboxReply(answer)
 				wantGap := seq == 9
-				if err != nil || (reply.Verdict == codec.OutboxGap) != wantGap || !wantGap && reply.Last != seq {
+				if err != nil || (reply.Verdict == wirefmt.OutboxGap) != wantGap || !wantGap && reply.Last != seq {
 					t.Errorf("batch %d: got %+v, %v, want an acknowledgment up to it (a gap for batch 9)", seq, reply, err)
 				}
 			})
@@ -54,21 +54,21 @@ func TestAnswerToAnEarlierBatchDoesNotHideAFailure(t *testing.T) {
 			return ErrNever
 		})
 		stream := newStream()
-		item := codec.OutboxItem{Put: time.Now(), Topic: "topic"}
-		send := func(seq uint64) (codec.OutboxReply, error) {
-			body, _ := (&codec.OutboxBatch{Stream: stream, First: seq, Streamed: true, Items: []codec.OutboxItem{item}}).Append(nil)
+		item := wirefmt.OutboxItem{Put: time.Now(), Topic: "topic"}
+		send := func(seq uint64) (wirefmt.OutboxReply, error) {
+			body, _ := (&wirefmt.OutboxBatch{Stream: stream, First: seq, Streamed: true, Items: []wirefmt.OutboxItem{item}}).Append(nil)
 			answer, err := b.Accept(t.Context(), "node1", body)
 			if err != nil {
-				return codec.OutboxReply{}, err
+				return wirefmt.OutboxReply{}, err
 			}
-			return codec.ParseOutboxReply(answer)
+			return wirefmt.ParseOutboxReply(answer)
 		}
 		_, _ = send(1)
 		_, _ = send(2) // rejected as busy while the handler runs
 		time.Sleep(time.Minute)
 		_, _ = send(1)
 		reply, err := send(2)
-		if err != nil || reply.Note != codec.NoteNever || calls.Load() != 1 {
+		if err != nil || reply.Note != wirefmt.NoteNever || calls.Load() != 1 {
 			t.Errorf("got %d handler calls and %+v, %v, want 1 call and NoteNever", calls.Load(), reply, err)
 		}
 		time.Sleep(time.Minute) // lets an unexpected second call finish
@@ -85,7 +85,7 @@ func testInboxRefuses(t *testing.T) {
 		<-stuck
 		return nil
 	}, Config{MaxWaiting: 1000})
-	wantStatus := func(err error, want codec.Status) {
+	wantStatus := func(err error, want wirefmt.Status) {
 		t.Helper()
 		r, ok := errors.AsType[*refusal](err)
 		if !ok || r.ReplyStatus() != want {
@@ -93,8 +93,8 @@ func testInboxRefuses(t *testing.T) {
 		}
 	}
 	_, err := b.Accept(t.Context(), "node1", []byte("hello"))
-	wantStatus(err, codec.StatusMalformed)
-	batch := codec.OutboxBatch{Stream: codec.OutboxStream{1}, First: 1, Items: []codec.OutboxItem{{Put: time.Now(), Body: make([]byte, 800)}}}
+	wantStatus(err, wirefmt.StatusMalformed)
+	batch := wirefmt.OutboxBatch{Stream: wirefmt.OutboxStream{1}, First: 1, Items: []wirefmt.OutboxItem{{Put: time.Now(), Body: make([]byte, 800)}}}
 	body, err := batch.Append(nil)
 	if err != nil {
 		t.Fatal(err)
@@ -106,7 +106,7 @@ func testInboxRefuses(t *testing.T) {
 	}()
 	<-at
 	_, err = b.Accept(t.Context(), "node3", body)
-	wantStatus(err, codec.StatusBusy)
+	wantStatus(err, wirefmt.StatusBusy)
 	close(stuck)
 	if err := <-first; err != nil {
 		t.Error(err)
@@ -122,7 +122,7 @@ func testInboxRefuses(t *testing.T) {
 	testwait.For(t, "nothing waits", func() bool { return b.Stats().Waiting == 0 })
 	b.Close()
 	_, err = b.Accept(t.Context(), "node1", body)
-	wantStatus(err, codec.StatusClosing)
+	wantStatus(err, wirefmt.StatusClosing)
 }
 
 // A sender that floods the Inbox exhausts only its own share of MaxWaiting.
@@ -171,9 +171,9 @@ func testSendersAreServedFairly(t *testing.T) {
 	next := make(map[string]uint64)
 	waits := func(from string) {
 		t.Helper()
-		batch := codec.OutboxBatch{
-			Stream: codec.OutboxStream{1, byte(next[from])}, First: 1,
-			Items: []codec.OutboxItem{{Put: time.Now(), Topic: "topic"}},
+		batch := wirefmt.OutboxBatch{
+			Stream: wirefmt.OutboxStream{1, byte(next[from])}, First: 1,
+			Items: []wirefmt.OutboxItem{{Put: time.Now(), Topic: "topic"}},
 		}
 		next[from]++
 		body, err := batch.Append(nil)

@@ -12,12 +12,9 @@ import (
 	"sync"
 
 	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/unicast"
 )
 
 var (
-	_ unicast.Directory = (*directory)(nil)
-
 	errUnknown   = errors.New("unknown node")
 	errNoService = errors.New("no such service")
 )

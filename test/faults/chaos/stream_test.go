@@ -14,8 +14,10 @@ import (
 	"testing"
 	"time"
 
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/test/tools/chaos"
+	"github.com/parley-mesh/parley/test/tools/fakenode"
 	"github.com/parley-mesh/parley/test/tools/harness"
 	"github.com/parley-mesh/parley/test/tools/history"
 	"github.com/parley-mesh/parley/unicast"
@@ -36,7 +38,7 @@ func streamPair(r *run, topic string, handle func(context.Context, *history.Node
 		}
 		cfg := cfg
 		cfg.Logger = harness.NewLog(r.t, name).Logger
-		m, err := unicast.Listen(w.node(name), mux, cfg)
+		m, err := friend.Of(new(unicast.Messenger)).Listen(fakenode.Of(w.node(name)), mux, cfg)
 		if err != nil {
 			r.t.Fatal(err)
 		}
@@ -128,7 +130,7 @@ func (r *run) echoStream(from *unicast.Messenger, at, to string, path uint32, to
 			break
 		}
 		e, ok := errors.AsType[*unicast.Error](err)
-		if !ok || e.Outcome == unicast.Handled || ctx.Err() != nil {
+		if !ok || e.Outcome == unicast.HandlerFailed || ctx.Err() != nil {
 			return err
 		}
 	}

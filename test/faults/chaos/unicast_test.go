@@ -12,7 +12,9 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/test/tools/chaos"
+	"github.com/parley-mesh/parley/test/tools/fakenode"
 	"github.com/parley-mesh/parley/test/tools/harness"
 	"github.com/parley-mesh/parley/test/tools/history"
 	"github.com/parley-mesh/parley/unicast"
@@ -52,7 +54,7 @@ func newMailNode(r *run, w *registry, name, to string, sequence history.Sequence
 	n.keep.r = r
 	cfg.Logger = harness.NewLog(r.t, name).Logger
 	var err error
-	if n.m, err = unicast.Listen(w.node(name), unicast.HandlerFunc(n.handle), cfg); err != nil {
+	if n.m, err = friend.Of(new(unicast.Messenger)).Listen(fakenode.Of(w.node(name)), unicast.HandlerFunc(n.handle), cfg); err != nil {
 		r.t.Fatal(err)
 	}
 	r.t.Cleanup(func() { _ = n.m.Close() })
@@ -137,14 +139,14 @@ func (n *mailNode) call(c caller, to string, over func() bool, options ...unicas
 		case e.Outcome == unicast.NotDelivered:
 			ret.Outcome = history.Refused
 			again[s] = m
-		case e.Outcome == unicast.Handled:
+		case e.Outcome == unicast.HandlerFailed:
 			ret.Outcome = history.Failed
 			if !fails(m) && !errors.Is(err, context.DeadlineExceeded) {
 				n.h.Wrong("%s: the handler did not fail: %v", n.name, err)
 			}
 		}
 		s.Return(m, ret)
-		if n.shortOneIn[0] == 0 && ok && e.Outcome != unicast.Handled {
+		if n.shortOneIn[0] == 0 && ok && e.Outcome != unicast.HandlerFailed {
 			n.h.Wrong("%s: failed despite a long timeout: %v", n.name, err)
 		}
 	}

@@ -197,7 +197,7 @@ func (w *worker) callOnce(cfg history.SenderConfig, m *history.Message, options 
 		w.log.Wrong("unclassified error: %v", ret.Err)
 	case e.Outcome == unicast.NotDelivered:
 		ret.Outcome = history.Refused
-	case e.Outcome == unicast.Handled:
+	case e.Outcome == unicast.HandlerFailed:
 		ret.Outcome = history.Failed
 		if !fails(m) {
 			w.log.Wrong("the handler did not fail: %v", ret.Err)

@@ -18,8 +18,6 @@ import (
 	"github.com/parley-mesh/parley/parleytest"
 )
 
-func unwrapped(n *cluster.Node) broadcast.Gossip { return n }
-
 func TestLeafSendsAThousandPerSecondThroughOneMember(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		nodes := append(w.members(3), w.leaf("other"), w.leaf("leaf"))
@@ -76,7 +74,7 @@ func TestMemberWithoutABroadcasterDoesNotSlowALeaf(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		w.members(1)
 		leaf := w.leaf("leaf")
-		w.open("bare", false, nil)
+		w.open("bare", false, false)
 		w.offer(500, 4*time.Second, leaf)
 		w.wantNoRefusal()
 		w.wantDelivered(2*time.Second, "node0")
@@ -85,8 +83,8 @@ func TestMemberWithoutABroadcasterDoesNotSlowALeaf(t *testing.T) {
 
 func TestLeafWhoseHomesHaveNoBroadcasterFetchesItsMessages(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
-		w.open("bare0", false, nil)
-		w.open("bare1", true, nil)
+		w.open("bare0", false, false)
+		w.open("bare1", true, false)
 		w.leaf("leaf")
 		sender := w.start("sender", takesNoLeaves)
 		w.Converge()
@@ -102,7 +100,7 @@ func TestProgramsWithoutUnicastSendAThousandPerSecond(t *testing.T) {
 		var sender *broadcast.Broadcaster
 		for i := range 5 {
 			all = append(all, fmt.Sprint("node", i))
-			sender = w.open(all[i], false, unwrapped)
+			sender = w.open(all[i], false, true)
 		}
 		for range 2000 {
 			w.sendWith("node4", sender)

@@ -10,7 +10,6 @@ import (
 	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/broadcast"
 	"github.com/parley-mesh/parley/cluster"
-	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/unicast"
 )
@@ -26,22 +25,12 @@ func TestHomesForwardToTheirLeaves(t *testing.T) {
 	})
 }
 
-type gossipMethods = broadcast.Gossip
-
-// customGossip hides everything but the methods of broadcast.Gossip and the identity.
-type customGossip struct {
-	gossipMethods
-	id *identity.Identity
-}
-
-func (g customGossip) Identity() *identity.Identity { return g.id }
-
-// open starts a node from its components. It has a Broadcaster unless gossipOf is nil.
-func (w *world) open(name string, hasMessenger bool, gossipOf func(*cluster.Node) broadcast.Gossip) *broadcast.Broadcaster {
+// open starts a node from its components.
+func (w *world) open(name string, hasMessenger, hasBroadcaster bool) *broadcast.Broadcaster {
 	node, err := cluster.Start(w.BareConfig(cluster.Config{Name: name, Logger: w.logger()}))
 	must(w.t, err)
 	w.Adopt(node)
-	var sender broadcast.Sender
+	var sender *unicast.Messenger
 	if hasMessenger {
 		mail, err := unicast.Listen(node, unicast.NewMux(), unicast.Config{MaxMessage: 100, Logger: w.logger()})
 		must(w.t, err)
@@ -49,8 +38,8 @@ func (w *world) open(name string, hasMessenger bool, gossipOf func(*cluster.Node
 		sender = mail
 	}
 	var b *broadcast.Broadcaster
-	if gossipOf != nil {
-		b, err = broadcast.Open(gossipOf(node), sender, w.handler(name), w.broadcastConfig(name))
+	if hasBroadcaster {
+		b, err = broadcast.Open(node, sender, w.handler(name), w.broadcastConfig(name))
 		must(w.t, err)
 		w.t.Cleanup(func() { must(w.t, b.Close()) })
 	}
@@ -64,18 +53,15 @@ func TestNodesWithOtherComponentsReceiveHeavyTraffic(t *testing.T) {
 	testwait.LongOnly(t)
 	simulate(t, func(t *testing.T, w *world) {
 		nodes := w.members(2)
-		plain := func(n *cluster.Node) broadcast.Gossip { return n }
-		custom := func(n *cluster.Node) broadcast.Gossip { return customGossip{n, n.Identity()} }
-		w.open("only-cluster", false, nil)
-		w.open("no-broadcaster", true, nil)
+		w.open("only-cluster", false, false)
+		w.open("no-broadcaster", true, false)
 		senders := map[string]*broadcast.Broadcaster{
-			"no-messenger":   w.open("no-messenger", false, plain),
-			"small-messages": w.open("small-messages", true, plain),
-			"custom-gossip":  w.open("custom-gossip", true, custom),
+			"no-messenger":   w.open("no-messenger", false, true),
+			"small-messages": w.open("small-messages", true, true),
 		}
 		w.burst(nodes[0], 1000)
 		w.offer(500, 3*time.Second, nodes[0])
-		receivers := []string{"node0", "node1", "no-messenger", "small-messages", "custom-gossip"}
+		receivers := []string{"node0", "node1", "no-messenger", "small-messages"}
 		w.wantDelivered(20*ms, receivers...)
 
 		for name, b := range senders {
@@ -90,16 +76,6 @@ func TestNodesWithOtherComponentsReceiveHeavyTraffic(t *testing.T) {
 		if s := nodes[0].Mail.Stats().Request; s.Sent > 0 {
 			t.Errorf("got %+v, want no batch counted as a request", s)
 		}
-	})
-}
-
-func TestHomeWithACustomGossipForwardsToItsLeaves(t *testing.T) {
-	simulate(t, func(t *testing.T, w *world) {
-		w.open("home", true, func(n *cluster.Node) broadcast.Gossip { return customGossip{n, n.Identity()} })
-		sender := w.start("sender", takesNoLeaves)
-		w.leaf("leaf")
-		w.offer(2, 5*time.Second, sender)
-		w.wantDelivered(time.Second, "home", "leaf")
 	})
 }
 

@@ -3,6 +3,7 @@ package cluster
 import (
 	"context"
 	"encoding/binary"
+	"log/slog"
 	"path/filepath"
 	"sync"
 	"sync/atomic"
@@ -11,8 +12,10 @@ import (
 
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/auth/pki"
+	"github.com/parley-mesh/parley/internal/auth/rekey"
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
-	"github.com/parley-mesh/parley/rekey"
 	"github.com/parley-mesh/parley/test/tools/harness"
 	"github.com/parley-mesh/parley/unicast"
 )
@@ -24,7 +27,7 @@ func TestRotationUnderTraffic(t *testing.T) {
 	harness.Simulate(t, func(t *testing.T) {
 		rotations := testwait.Size(4, 100)
 		const nodes, callers = 3, 3
-		authority, err := identity.NewAuthority("rotation", identity.AuthorityConfig{})
+		authority, err := pki.NewAuthority("rotation", pki.AuthorityConfig{})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -34,7 +37,7 @@ func TestRotationUnderTraffic(t *testing.T) {
 		members := harness.Start(t, nodes, harness.Options{
 			Cluster: func(c *cluster.Config) {
 				own := filepath.Join(dir, c.Name)
-				if _, err := authority.Issue(own, c.Name, identity.Leaf{}); err != nil {
+				if _, err := authority.Issue(own, c.Name, pki.Leaf{}); err != nil {
 					t.Fatal(err)
 				}
 				s := &cluster.Security{}
@@ -56,7 +59,7 @@ func TestRotationUnderTraffic(t *testing.T) {
 		})
 		var rings []*rekey.Keys
 		for _, n := range members {
-			k, err := rekey.Open(n.Cluster, n.Mail, secured[n.Name].Keys, nil)
+			k, err := rekey.Open(friend.Of(n.Cluster), friend.Of(n.Mail), secured[n.Name].Keys, slog.Default())
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -106,7 +109,7 @@ func TestRotationUnderTraffic(t *testing.T) {
 				t.Fatalf("rotation %d: %v, %v", i, r, err)
 			}
 			for name, s := range secured {
-				if _, err := authority.Issue(s.Identity.Dir(), name, identity.Leaf{}); err != nil {
+				if _, err := authority.Issue(s.Identity.Dir(), name, pki.Leaf{}); err != nil {
 					t.Fatal(err)
 				}
 				if _, err := s.Identity.Reload(); err != nil { // the node may have reloaded it already

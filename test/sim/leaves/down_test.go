@@ -10,14 +10,14 @@ import (
 
 	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
-	"github.com/parley-mesh/parley/internal/wiring"
 )
 
 // agrees fails the test unless viewer and server list the same nodes as down, with the same times.
 func (w *world) agrees(viewer, server *node) {
 	w.t.Helper()
-	must(w.t, wiring.LeafTrackerOf(viewer.Cluster).AwaitTracked(w.t.Context(), ""))
+	must(w.t, friend.Of(viewer.Cluster).AwaitTracked(w.t.Context(), ""))
 	down := func(n *node) []cluster.Member {
 		return slices.DeleteFunc(n.Cluster.Members(), func(m cluster.Member) bool { return m.Status == cluster.Alive })
 	}

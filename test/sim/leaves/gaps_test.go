@@ -14,7 +14,6 @@ import (
 	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/internal/friend"
-	"github.com/parley-mesh/parley/internal/net/underlay"
 	"github.com/parley-mesh/parley/internal/testutil/simnet"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
@@ -76,7 +75,7 @@ func TestHomeGoesSilent(t *testing.T) {
 			s := w.site()
 			time.Sleep(delay)
 			cutHomeInUse := func() {
-				way := underlay.PathsOf(friend.Of(s.a.Cluster).Router()).Route("b")
+				way := friend.Of(s.a.Cluster).Router().Route("b")
 				w.cut(w.named(way.Via))
 			}
 			wantGaps(t, s.pairs(), cutHomeInUse, noGap, noGap, 6*time.Second)

@@ -18,7 +18,8 @@ import (
 	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/broadcast"
 	"github.com/parley-mesh/parley/cluster"
-	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/friend"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/internal/testutil/simnet"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/outbox"
@@ -143,7 +144,7 @@ func TestWatchedGroupDoesNotExpire(t *testing.T) {
 		time.Sleep(time.Second)
 		must(t, viewer.Cluster.FetchServices(t.Context(), "@workers", ""))
 		for end := time.After(2 * pastExpiry); ; {
-			changed := viewer.Cluster.GroupsChanged()
+			changed := friend.Of(viewer.Cluster).GroupsChanged()
 			if members, err := viewer.Cluster.GroupMembers("@workers"); err != nil || len(members) != 1 {
 				t.Fatalf("got members %v, %v; want one", members, err)
 			}
@@ -459,7 +460,7 @@ func TestMapOfLeavesThatAMembersFilterMatchesByChance(t *testing.T) {
 		for _, name := range names {
 			open(hub, name)
 		}
-		var md codec.Metadata
+		var md wirefmt.Metadata
 		md.SetStates(names, 100)
 		name := "site"
 		for i := 0; !md.States.MayHave(name); i++ {

@@ -14,6 +14,7 @@ import (
 	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/broadcast"
 	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/internal/testutil/simnet"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
@@ -41,8 +42,8 @@ func TestObserverReportsThatNoMemberListedTheNodesThatAreDown(t *testing.T) {
 		must(t, complete())
 
 		// The device would still answer, but a leaf's list may be partial.
-		must(t, hub.Mail.Reserve(protocol.TopicBroadcastDown, nil))
-		must(t, hub.Mail.Reserve(protocol.TopicBroadcastDown, func(ctx context.Context, _ string, _ []byte) ([]byte, error) {
+		must(t, friend.Of(hub.Mail).Reserve(protocol.TopicBroadcastDown, nil))
+		must(t, friend.Of(hub.Mail).Reserve(protocol.TopicBroadcastDown, func(ctx context.Context, _ string, _ []byte) ([]byte, error) {
 			<-ctx.Done()
 			return nil, ctx.Err()
 		}))
@@ -51,7 +52,7 @@ func TestObserverReportsThatNoMemberListedTheNodesThatAreDown(t *testing.T) {
 			t.Errorf("with a hung member: got %v, want ErrPartialView", err)
 		}
 
-		must(t, hub.Mail.Reserve(protocol.TopicBroadcastDown, nil)) // the member no longer answers this query
+		must(t, friend.Of(hub.Mail).Reserve(protocol.TopicBroadcastDown, nil)) // the member no longer answers this query
 		must(t, complete())
 	})
 }
@@ -86,7 +87,7 @@ func TestObserverThatReachesNoHomeHasAPartialView(t *testing.T) {
 		if !w.named("device").has("prices ") && !errors.Is(err, wiring.ErrPartialView) {
 			t.Errorf("the device was neither reached nor reported: %+v", r)
 		}
-		if err := wiring.LeafTrackerOf(observer.Cluster).AwaitTracked(t.Context(), "*"); !errors.Is(err, wiring.ErrPartialView) {
+		if err := friend.Of(observer.Cluster).AwaitTracked(t.Context(), "*"); !errors.Is(err, wiring.ErrPartialView) {
 			t.Errorf("AwaitTracked returned %v, want ErrPartialView", err)
 		}
 	})
@@ -100,7 +101,7 @@ func TestObserverWithoutHomesListsTheMembersThatAreDown(t *testing.T) {
 		time.Sleep(10 * time.Minute)
 		for _, target := range []string{"*", "hub1"} {
 			observer := w.member("command", asObserver)
-			tracker := wiring.LeafTrackerOf(observer.Cluster)
+			tracker := friend.Of(observer.Cluster)
 			must(t, tracker.AwaitTracked(t.Context(), "hub0"))
 			if _, isListed := observer.Cluster.Member("hub1"); isListed {
 				t.Error("the lookup of a live member has fetched the nodes that are down")
@@ -154,7 +155,7 @@ func TestFormerLeafKeepsItsPartialViewAcrossOfflineRestarts(t *testing.T) {
 			heal := w.net.Add(simnet.Fault{Hits: anyFar, Cut: isOffline})
 			device = w.start("device", true, withData)
 			time.Sleep(time.Minute)
-			if got := wiring.LeafTrackerOf(device.Cluster).IsCutOff(); got != isOffline {
+			if got := friend.Of(device.Cluster).IsCutOff(); got != isOffline {
 				t.Fatalf("cut off: %t, want %t", got, isOffline)
 			}
 			device.process.Kill()
@@ -214,7 +215,7 @@ func TestObserverDoesNotCallANodeUnknownIfNoMemberListsThoseThatAreDown(t *testi
 			t.Helper()
 			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 			defer cancel()
-			_ = wiring.LeafTrackerOf(observer.Cluster).AwaitTracked(ctx, to)
+			_ = friend.Of(observer.Cluster).AwaitTracked(ctx, to)
 			if err := observer.Mail.Send(ctx, to, "hello", nil); !errors.Is(err, want) {
 				t.Errorf("got %v, want %v", err, want)
 			}

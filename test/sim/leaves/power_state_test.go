@@ -10,11 +10,11 @@ import (
 
 	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/cluster"
-	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/auth/pki"
 )
 
 func (w *world) setPolicy(n *node, policy string) {
-	must(w.t, os.WriteFile(filepath.Join(n.Cluster.Identity().Dir(), identity.FilePolicy), []byte(policy), 0o600))
+	must(w.t, os.WriteFile(filepath.Join(n.Cluster.Identity().Dir(), pki.FilePolicy), []byte(policy), 0o600))
 	must(w.t, n.Cluster.ReloadIdentity())
 }
 

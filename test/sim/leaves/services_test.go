@@ -13,6 +13,7 @@ import (
 
 	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/pubsub"
 )
@@ -102,7 +103,7 @@ func TestLeafCatchesUpWithARotation(t *testing.T) {
 					var id string
 					for range 2 { // the first rotation starts while the leaf is still listed as alive
 						var err error
-						id, _, err = w.named(starter).Keys.Rotate(t.Context())
+						id, _, err = friend.Of(w.named(starter)).Keys().Rotate(t.Context())
 						must(t, err)
 					}
 					heal()
@@ -152,7 +153,7 @@ func TestSleepingLeafIsLikeAFailedMember(t *testing.T) {
 					defer cancel()
 					_, published := from.Topics.Publish(ctx, "news", nil, pubsub.Acked)
 					_, broadcast := from.Broadcast.Reliable(ctx, "news", nil)
-					_, _, rotated := from.Keys.Rotate(ctx)
+					_, _, rotated := friend.Of(from).Keys().Rotate(ctx)
 					subscription, err := from.Topics.Subscribe("other", func(context.Context, pubsub.Message) error { return nil })
 					must(t, err)
 					outcomes[i] = append(outcomes[i], fmt.Sprint(published, errors.Is(broadcast, cluster.ErrFailed), rotated, subscription.Known(ctx)))

@@ -401,25 +401,6 @@ func TestForgottenLeafIsNotWaitedFor(t *testing.T) {
 	})
 }
 
-// A user's wrapper around the node hides the topic directory from package pubsub.
-func TestSubscriberWithoutDirectoryMatchesEverything(t *testing.T) {
-	simulate(t, func(t *testing.T, w *world) {
-		w.members(3)
-		devices := w.subscribers(2)
-		w.publish(devices[0], "news", "")
-		plain := w.plainLeaf("plain")
-		in := w.subscribe(plain, "news")
-		for _, n := range devices {
-			w.handledBy(n, "news", "plain")
-		}
-		w.receives(in, "[news news]")
-
-		w.publish(plain, "alarms", "")
-		w.subscribe(devices[1], "alarms")
-		w.handledBy(plain, "alarms", "dev-1")
-	})
-}
-
 func TestIdleTopicsAreEvictedForNewOnes(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		w.member("hub0")

@@ -4,18 +4,14 @@ package leaves
 
 import (
 	"context"
-	"errors"
 	"fmt"
-	"log/slog"
 	"slices"
 	"sync"
 	"time"
 
 	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/cluster"
-	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/pubsub"
-	"github.com/parley-mesh/parley/unicast"
 )
 
 // device configures a typical fleet device: a leaf that saves power and tracks other leaves on demand.
@@ -146,27 +142,4 @@ func (w *world) undisturbed(what string, nodes []*node, f func()) {
 			return
 		}
 	}
-}
-
-// plainLeaf starts a leaf that has only a mailbox and topics, and whose topics see only the node's public methods.
-func (w *world) plainLeaf(name string) *node {
-	process := w.net.Start(w.newAddress(true))
-	logger := slog.New(slog.DiscardHandler)
-	cfg := cluster.Config{Name: name, Bind: "0.0.0.0:7946", Leaf: cluster.LeafAlways, Security: w.security(name), Logger: logger}
-	friend.Of(&cfg).Network = process
-	c, err := cluster.Start(cfg)
-	must(w.t, err)
-	mailConfig := unicast.Config{Logger: logger}
-	friend.Of(&mailConfig).Network = process
-	mail, err := unicast.Listen(c, unicast.NewMux(), mailConfig)
-	must(w.t, err)
-	topics, err := pubsub.Open(struct{ pubsub.Directory }{c}, mail, pubsub.Config{Logger: logger})
-	must(w.t, err)
-	w.t.Cleanup(func() {
-		must(w.t, errors.Join(topics.Close(), mail.Close(), c.Close()))
-		time.Sleep(3 * time.Minute) // wait for memberlist's timers, so that its goroutines exit
-	})
-	_, err = c.Join(w.t.Context(), w.nodes[0].Addr())
-	must(w.t, err)
-	return &node{Node: &parley.Node{Cluster: c, Mail: mail, Topics: topics}, process: process}
 }

@@ -17,7 +17,7 @@ import (
 
 	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/cluster"
-	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/auth/pki"
 	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/testutil/simnet"
 	"github.com/parley-mesh/parley/outbox"
@@ -86,7 +86,7 @@ func TestLeafSendsAndReceivesEverything(t *testing.T) {
 		for _, pair := range [][2]*node{{a, member}, {member, a}, {a, b}, {b, a}, {home, a}, {a, home}} {
 			exchangeEverything(w, pair[0], pair[1])
 		}
-		_, report, err := a.Keys.Rotate(t.Context())
+		_, report, err := friend.Of(a).Keys().Rotate(t.Context())
 		if err != nil {
 			t.Fatalf("%+v, %v", report, err)
 		}
@@ -370,13 +370,13 @@ func TestLeafRenewsItsCertificate(t *testing.T) {
 		s := w.site()
 		id := s.a.Cluster.Identity()
 		old := id.Certificate().SerialNumber.Text(16)
-		_, err := w.authority.Issue(id.Dir(), "a", identity.Leaf{})
+		_, err := w.authority.Issue(id.Dir(), "a", pki.Leaf{})
 		must(t, err)
 		time.Sleep(15 * time.Second)
-		line, err := identity.RevokedLine("serial:" + old)
+		line, err := pki.RevokedLine("serial:" + old)
 		must(t, err)
 		late := w.prepare("late", false)
-		must(t, os.WriteFile(filepath.Join(late.Cluster.Identity().Dir(), identity.FileRevoked), []byte(line+"\n"), 0o600))
+		must(t, os.WriteFile(filepath.Join(late.Cluster.Identity().Dir(), pki.FileRevoked), []byte(line+"\n"), 0o600))
 		must(t, late.Cluster.ReloadIdentity())
 		must(t, late.Join(t.Context()))
 		must(t, late.Mail.Send(t.Context(), "a", "", nil))

@@ -17,7 +17,7 @@ import (
 
 	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/cluster"
-	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/auth/pki"
 	"github.com/parley-mesh/parley/internal/testutil/simnet"
 	"github.com/parley-mesh/parley/unicast"
 )
@@ -131,7 +131,7 @@ func TestLargeCertificates(t *testing.T) {
 		for i := range 12 {
 			tags[fmt.Sprint("tag", i)] = fmt.Sprintf("%.24x", sha256.Sum256([]byte{byte(i)}))
 		}
-		w.certificate = identity.Leaf{Tags: tags}
+		w.certificate = pki.Leaf{Tags: tags}
 		s := w.site()
 		if !strings.Contains(s.a.log.String(), "is sent separately") {
 			t.Fatal("the certificate is not large")

@@ -15,6 +15,7 @@ import (
 	"github.com/parley-mesh/parley/broadcast"
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/testutil/simnet"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/internal/wiring"
@@ -288,7 +289,7 @@ func (v *view) checkBestEffort() {
 		v.t.Errorf("best-effort broadcast: got %v; joined: %t", err, hasJoined)
 	}
 	time.Sleep(3 * time.Second)
-	isCutOff := wiring.LeafTrackerOf(v.caller.Cluster).IsCutOff()
+	isCutOff := friend.Of(v.caller.Cluster).IsCutOff()
 	for _, n := range []*node{v.hub, v.neighbor, v.target} {
 		if got := n.has("gossip "); got != (!isCutOff && v.canReach(n)) {
 			v.t.Errorf("best-effort broadcast: received by %s: %t; cut off: %t", n.Name(), got, isCutOff)
@@ -300,7 +301,7 @@ func (v *view) checkBestEffort() {
 func (v *view) checkMap() {
 	must(v.t, v.flags.Set("key", 1))
 	m := v.shareFlags(v.caller)
-	isCurrent := m.Synced(v.callContext()) == nil && m.CaughtUp() && !wiring.LeafTrackerOf(v.caller.Cluster).IsCutOff()
+	isCurrent := m.Synced(v.callContext()) == nil && m.CaughtUp() && !friend.Of(v.caller.Cluster).IsCutOff()
 	if _, has := m.Get("key"); has != isCurrent || has == v.kind.isCutOff {
 		v.t.Errorf("map: has the key: %t, reported as current: %t", has, isCurrent)
 	}

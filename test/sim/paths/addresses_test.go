@@ -7,9 +7,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/parley-mesh/parley/internal/net/underlay"
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/testutil/simnet"
-	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/test/tools/internet"
 	"github.com/parley-mesh/parley/unicast"
 )
@@ -20,7 +19,7 @@ func TestDialDoesNotInheritTheFailureOfAnEarlierSearch(t *testing.T) {
 		w.Start("c", w.Server(), relayOff)
 		w.Settle()
 		heal := w.Net.Add(simnet.Fault{HitsHosts: func(from, to *simnet.Host) bool { return from == a.Host && to == b.Host }, Cut: true})
-		underlay.PathsOf(wiring.RouterOf(a.Cluster)).Suspect("b", "")
+		friend.Of(a.Cluster).Router().Suspect("b", "")
 		ctx, cancel := context.WithTimeout(t.Context(), 1500*time.Millisecond)
 		defer cancel()
 		if a.Cluster.ProbeTCP(ctx, "b", unicast.ServiceRep) == nil {

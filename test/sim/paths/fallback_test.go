@@ -12,9 +12,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/net/underlay"
 	"github.com/parley-mesh/parley/internal/testutil/simnet"
-	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/test/tools/internet"
 )
 
@@ -175,7 +175,7 @@ func TestSuspectedCallBackRouteIsRestoredWithoutFlapping(t *testing.T) {
 		caller := w.Start("caller", w.Server())
 		leaf := w.Start("leaf", internet.At(w.Site(simnet.NATDrops), "192.168.1.10/24"))
 		w.Settle()
-		underlay.PathsOf(wiring.RouterOf(caller.Cluster)).Suspect("leaf", "")
+		friend.Of(caller.Cluster).Router().Suspect("leaf", "")
 		for range 20 {
 			w.Must(caller.Reaches(leaf))
 			time.Sleep(500 * time.Millisecond)

@@ -7,9 +7,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/parley-mesh/parley/internal/net/underlay"
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/testutil/simnet"
-	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/test/tools/internet"
 )
 
@@ -83,7 +82,7 @@ func TestEarlierTrafficDoesNotDelayFailureDetection(t *testing.T) {
 func TestReceivedDataAloneDoesNotKeepAMemberAlive(t *testing.T) {
 	internet.Simulate(t, func(_ *testing.T, w *world) {
 		a, b, _ := relayedPair(w)
-		underlay.PathsOf(wiring.RouterOf(b.Cluster)).AddActivitySource(func(string, uint64) time.Time { return time.Now() })
+		friend.Of(b.Cluster).Router().AddActivitySource(func(string, uint64) time.Time { return time.Now() })
 		a.Host.Power(false)
 		w.Within(25*time.Second, "the failure of a", func() bool { return !b.Lists(a) })
 	})

@@ -9,11 +9,10 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/net/sockerr"
-	"github.com/parley-mesh/parley/internal/net/underlay"
 	"github.com/parley-mesh/parley/internal/testutil/simnet"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
-	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/test/tools/internet"
 	"github.com/parley-mesh/parley/unicast"
 )
@@ -93,7 +92,7 @@ func TestCloudMachineLearnsItsPublicAddress(t *testing.T) {
 		first := w.Start("first", w.Cloud("10.0.0.4/24"))
 		second := w.Start("second", w.Server())
 		w.Settle()
-		if got := underlay.PathsOf(wiring.RouterOf(first.Cluster)).OuterAddr(); got.Addr() != first.Public {
+		if got := friend.Of(first.Cluster).Router().OuterAddr(); got.Addr() != first.Public {
 			t.Errorf("got %v, want %v", got, first.Public)
 		}
 		w.Must(second.Reaches(first))

@@ -13,7 +13,6 @@ import (
 
 	"github.com/parley-mesh/parley/internal/auth/charter"
 	"github.com/parley-mesh/parley/internal/auth/trust"
-	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/test/tools/restarts"
 )
@@ -81,7 +80,7 @@ func newDriver(w *world, c restarts.Case, nodes []*restarts.Node) *driver {
 
 // invite creates a cluster for the first machine, and invites the others.
 func (w *world) invite(machines ...*machine) {
-	desk := charter.NewEditor(friend.Of(w.authority).Signer())
+	desk := charter.NewEditor(w.authority.Signer())
 	first := machines[0]
 	for _, m := range machines {
 		m.identity = filepath.Join(w.dir, m.cfg.Name, "identity")

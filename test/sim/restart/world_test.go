@@ -17,7 +17,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cluster"
-	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/auth/pki"
 	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/testutil/simnet"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
@@ -31,7 +31,7 @@ type world struct {
 	net       *simnet.Network
 	dir       string
 	log       *harness.Buffer
-	authority *identity.Authority
+	authority *pki.Authority
 	machines  []*machine
 	divert    func() (backend string) // if set, may choose another backend for a connection to the balancer
 }
@@ -51,7 +51,7 @@ type machine struct {
 func simulate(t *testing.T, test func(*testing.T, *world)) {
 	dir := t.TempDir()
 	synctest.Test(t, func(t *testing.T) {
-		authority, err := identity.NewAuthority("sim", identity.AuthorityConfig{})
+		authority, err := pki.NewAuthority("sim", pki.AuthorityConfig{})
 		must(t, err)
 		w := &world{t: t, net: simnet.New(testwait.Rand(t.Name()).Uint64()), dir: dir, log: new(harness.Buffer), authority: authority}
 		defer w.end()
@@ -84,10 +84,10 @@ func asLeaf(m *machine)      { m.cfg.Leaf = cluster.LeafAlways }
 // withFiles gives the machine a manually issued certificate.
 func withFiles(m *machine) {
 	m.identity = filepath.Join(m.w.dir, m.cfg.Name, "identity")
-	_, err := m.w.authority.Issue(m.identity, m.cfg.Name, identity.Leaf{})
+	_, err := m.w.authority.Issue(m.identity, m.cfg.Name, pki.Leaf{})
 	must(m.w.t, err)
 	key := base64.StdEncoding.EncodeToString(make([]byte, 32))
-	must(m.w.t, os.WriteFile(filepath.Join(m.identity, identity.FileGossipKeys), []byte(key), 0o600))
+	must(m.w.t, os.WriteFile(filepath.Join(m.identity, pki.FileGossipKeys), []byte(key), 0o600))
 }
 
 func joining(seed *machine) option {

@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cluster"
-	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/auth/pki"
 	"github.com/parley-mesh/parley/internal/testutil/simnet"
 )
 
@@ -36,18 +36,18 @@ func (w *world) behindNAT(i int) bool { return i >= nodes-w.leaves }
 
 // issueIdentities gives each slot an identity directory below dir.
 func (w *world) issueIdentities(dir string) error {
-	authority, err := identity.NewAuthority("sim", identity.AuthorityConfig{})
+	authority, err := pki.NewAuthority("sim", pki.AuthorityConfig{})
 	if err != nil {
 		return err
 	}
 	for i := range w.slots {
 		p := &w.slots[i]
 		p.identity = filepath.Join(dir, p.name)
-		if _, err := authority.Issue(p.identity, p.name, identity.Leaf{}); err != nil {
+		if _, err := authority.Issue(p.identity, p.name, pki.Leaf{}); err != nil {
 			return err
 		}
 		key := strings.Repeat("A", 43) + "=\n"
-		if err := os.WriteFile(filepath.Join(p.identity, identity.FileGossipKeys), []byte(key), 0o600); err != nil {
+		if err := os.WriteFile(filepath.Join(p.identity, pki.FileGossipKeys), []byte(key), 0o600); err != nil {
 			return err
 		}
 	}

@@ -184,7 +184,7 @@ func (n *node) returned(s *history.Sender, m *history.Message, end time.Time, re
 			ret.Outcome = history.Refused
 		case unicast.Unknown:
 			ret.Outcome = history.Unknown
-		case unicast.Handled:
+		case unicast.HandlerFailed:
 			ret.Outcome = history.Failed
 		}
 	}

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/parley-mesh/parley/internal/wiring"
+	"github.com/parley-mesh/parley/internal/friend"
 )
 
 // P6 bounds the recovery time after a single partition. The events below have separate bounds, which
@@ -47,7 +47,7 @@ func (w *world) recordMissedMoves(wasCut func(from, to int) bool) {
 // which is lost time if they have all moved or stopped.
 func (w *world) recordLostHomes() {
 	for _, leaf := range w.live() {
-		if !wiring.LeafTrackerOf(leaf.Cluster).IsCutOff() {
+		if !friend.Of(leaf.Cluster).IsCutOff() {
 			continue
 		}
 		self, _ := leaf.Cluster.Member(leaf.name)

@@ -12,8 +12,8 @@ import (
 	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/friend"
+	"github.com/parley-mesh/parley/internal/monitor/meter"
 	"github.com/parley-mesh/parley/parleytest"
-	"github.com/parley-mesh/parley/status"
 )
 
 // stored is a shared state that keeps the greatest value. A test can lock it to simulate a stuck database.
@@ -127,7 +127,7 @@ func TestLimitsReportTheLargestState(t *testing.T) {
 		n := w.start("a")
 		uses := func(want int64) func() bool {
 			return func() bool {
-				return slices.ContainsFunc(n.Limits(), func(l status.Limit) bool { return l.Name == "state_bytes" && l.Used == want })
+				return slices.ContainsFunc(n.Limits(), func(l meter.Limit) bool { return l.Name == "state_bytes" && l.Used == want })
 			}
 		}
 		must(t, n.flags.Set("k", "v"))

@@ -17,6 +17,7 @@ import (
 	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/auth/pki"
 	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/parleytest"
@@ -99,17 +100,17 @@ func TestMemberCannotForgeARevocation(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		w.secure("")
 		a, b, forger := w.bare("a"), w.bare("b"), w.bare("forger")
-		own, err := identity.NewAuthority("sim", identity.AuthorityConfig{})
+		own, err := pki.NewAuthority("sim", pki.AuthorityConfig{})
 		must(t, err)
 		forged, err := own.SignRevoked([]byte("node:b"))
 		must(t, err)
-		if _, err := forger.Cluster.PublishRevocations(t.Context(), forged); !errors.Is(err, identity.ErrNotSigned) {
+		if _, err := forger.Cluster.PublishRevocations(t.Context(), forged); !errors.Is(err, pki.ErrNotSigned) {
 			t.Errorf("publishing an unknown CA's list returned %v, want ErrNotSigned", err)
 		}
 
 		must(t, own.Save(filepath.Join(w.dir, "own")))
-		trusted := filepath.Join(forger.Cluster.Identity().Dir(), identity.FileAuthority)
-		must(t, os.WriteFile(trusted, append(readFile(t, trusted), readFile(t, filepath.Join(w.dir, "own", identity.FileAuthority))...), 0o644))
+		trusted := filepath.Join(forger.Cluster.Identity().Dir(), pki.FileAuthority)
+		must(t, os.WriteFile(trusted, append(readFile(t, trusted), readFile(t, filepath.Join(w.dir, "own", pki.FileAuthority))...), 0o644))
 		must(t, forger.Cluster.ReloadIdentity())
 		results, err := forger.Cluster.PublishRevocations(t.Context(), forged)
 		must(t, err)
@@ -136,7 +137,7 @@ func TestRevocationSurvivesRestart(t *testing.T) {
 				w.secure("")
 				dir := w.security("a").Identity.Dir()
 				if !c.writable { // a directory at the file's path makes writes fail even for root
-					must(t, os.MkdirAll(filepath.Join(dir, identity.FilePublished, "in the way"), 0o700))
+					must(t, os.MkdirAll(filepath.Join(dir, pki.FilePublished, "in the way"), 0o700))
 				}
 				start := func() *parley.Node {
 					security := w.security("a")
@@ -167,7 +168,7 @@ func TestCopiedSignedListSpreads(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		w.secure("")
 		a, b, c := w.bare("a"), w.bare("b"), w.bare("c")
-		must(t, os.WriteFile(filepath.Join(a.Cluster.Identity().Dir(), identity.FilePublished), w.sign("node:thief"), 0o644))
+		must(t, os.WriteFile(filepath.Join(a.Cluster.Identity().Dir(), pki.FilePublished), w.sign("node:thief"), 0o644))
 		w.within(13*time.Second, "all have the list", haveRevocations(1, a, b, c))
 	})
 }
@@ -181,7 +182,7 @@ func TestCopiedSignedListSpreadsRightAfterAReload(t *testing.T) {
 		must(t, a.Cluster.ReloadIdentity())
 		time.Sleep(time.Millisecond)
 
-		must(t, os.WriteFile(filepath.Join(a.Cluster.Identity().Dir(), identity.FilePublished), w.sign("node:thief"), 0o644))
+		must(t, os.WriteFile(filepath.Join(a.Cluster.Identity().Dir(), pki.FilePublished), w.sign("node:thief"), 0o644))
 		must(t, a.Cluster.ReloadIdentity())
 		w.within(2*time.Second, "both have the list", haveRevocations(1, a, b))
 	})
@@ -210,7 +211,7 @@ func TestObserverLearnsTheListOrFails(t *testing.T) {
 		if _, err := admin.Cluster.PublishedRevocations(w.timeout(time.Second)); !errors.Is(err, context.DeadlineExceeded) {
 			t.Errorf("with a short timeout: got %v, want DeadlineExceeded", err)
 		}
-		if got, err := admin.Cluster.PublishedRevocations(t.Context()); err != nil || !friend.Of(new(identity.Identity)).HasPublished(got, signed) {
+		if got, err := admin.Cluster.PublishedRevocations(t.Context()); err != nil || !pki.HasPublished(got, signed) {
 			t.Errorf("with enough time: got %d bytes and %v, want the list", len(got), err)
 		}
 	})
@@ -220,14 +221,14 @@ func TestRolledBackListIsStoredAgain(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		w.secure("")
 		a := w.bare("a")
-		path := filepath.Join(a.Cluster.Identity().Dir(), identity.FilePublished)
+		path := filepath.Join(a.Cluster.Identity().Dir(), pki.FilePublished)
 		old := w.sign("# nobody")
 		latest := w.sign("node:thief", old)
 		_, err := a.Cluster.PublishRevocations(t.Context(), latest)
 		must(t, err)
 		isStored := func() bool {
 			stored, _ := os.ReadFile(path)
-			return friend.Of(new(identity.Identity)).HasPublished(stored, latest)
+			return pki.HasPublished(stored, latest)
 		}
 
 		must(t, os.WriteFile(path, old, 0o644))
@@ -250,7 +251,7 @@ func TestArrivingListDoesNotOverwriteALaterCopy(t *testing.T) {
 		first := w.sign("node:thief")
 		later := w.sign("node:thief\nnode:other", first)
 		asFromWindows := "\ufeff" + strings.ReplaceAll(string(later), "\n", "\r\n")
-		must(t, os.WriteFile(filepath.Join(b.Cluster.Identity().Dir(), identity.FilePublished), []byte(asFromWindows), 0o644))
+		must(t, os.WriteFile(filepath.Join(b.Cluster.Identity().Dir(), pki.FilePublished), []byte(asFromWindows), 0o644))
 		_, err := a.Cluster.PublishRevocations(t.Context(), first)
 		must(t, err)
 		w.within(time.Minute, "all have the later list", haveRevocations(2, a, b))
@@ -278,7 +279,7 @@ func TestSyncedReportsRejectedCertificate(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		w.secure("")
 		a, b := w.start("a"), w.bare("b")
-		must(t, os.WriteFile(filepath.Join(a.Cluster.Identity().Dir(), identity.FileRevoked), []byte("node:b\n"), 0o644))
+		must(t, os.WriteFile(filepath.Join(a.Cluster.Identity().Dir(), pki.FileRevoked), []byte("node:b\n"), 0o644))
 		time.Sleep(time.Second)
 		must(t, a.Cluster.ReloadIdentity())
 		flags, err := parley.ShareMap[string](b, "flags")

@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/auth/pki"
 	"github.com/parley-mesh/parley/unicast"
 )
 
@@ -27,7 +27,7 @@ func TestNewPolicyResetsForbiddenStreams(t *testing.T) {
 		allowed, busy, idle, atGroup := open(kept, "server"), open(barred, "server"), open(barred, "server"), open(server, "@barred")
 
 		policy := "node:kept stream news\nnode:kept enter barred\n"
-		must(t, os.WriteFile(filepath.Join(server.Cluster.Identity().Dir(), identity.FilePolicy), []byte(policy), 0o600))
+		must(t, os.WriteFile(filepath.Join(server.Cluster.Identity().Dir(), pki.FilePolicy), []byte(policy), 0o600))
 		must(t, server.Cluster.ReloadIdentity())
 		_ = busy.Send(t.Context(), []byte("from barred\n"))
 		must(t, allowed.Send(t.Context(), []byte("from kept\n")))

@@ -18,9 +18,9 @@ import (
 	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/identity"
-	"github.com/parley-mesh/parley/internal/net/underlay"
+	"github.com/parley-mesh/parley/internal/auth/pki"
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
-	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/parleytest"
 	"github.com/parley-mesh/parley/test/tools/harness"
 )
@@ -31,8 +31,8 @@ type world struct {
 	*parleytest.Cluster
 	t         *testing.T
 	dir       string
-	authority *identity.Authority // nil if the nodes have no identity
-	policy    string              // the policy for nodes started from now on
+	authority *pki.Authority // nil if the nodes have no identity
+	policy    string         // the policy for nodes started from now on
 	log       *harness.Buffer
 }
 
@@ -57,7 +57,7 @@ func simulate(t *testing.T, test func(*testing.T, *world)) {
 // secure gives the nodes identities and, unless policy is empty, that policy.
 func (w *world) secure(policy string) {
 	var err error
-	w.authority, err = identity.NewAuthority("sim", identity.AuthorityConfig{})
+	w.authority, err = pki.NewAuthority("sim", pki.AuthorityConfig{})
 	must(w.t, err)
 	w.policy = policy
 }
@@ -77,7 +77,7 @@ func (w *world) security(name string) *cluster.Security {
 	parent, err := os.MkdirTemp(w.dir, "")
 	must(w.t, err)
 	dir := filepath.Join(parent, name)
-	_, err = w.authority.Issue(dir, name, identity.Leaf{})
+	_, err = w.authority.Issue(dir, name, pki.Leaf{})
 	must(w.t, err)
 	if w.policy != "" {
 		must(w.t, os.WriteFile(filepath.Join(dir, "policy"), []byte(w.policy), 0o600))
@@ -159,4 +159,4 @@ func (w *world) hasLogged(text string) func() bool {
 }
 
 // stopRelaying keeps n from relaying around a cut link.
-func stopRelaying(n *parley.Node) { underlay.PathsOf(wiring.RouterOf(n.Cluster)).SetRelay(false) }
+func stopRelaying(n *parley.Node) { friend.Of(n.Cluster).Router().SetRelay(false) }

@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/auth/pki"
 	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
@@ -20,8 +20,8 @@ func (m *machine) isRefusedByMajority() bool {
 func TestRevocationReportsCountOnlyIfHalfOfTheMembersAgree(t *testing.T) {
 	testwait.LongOnly(t)
 	simulate(t, func(t *testing.T, w *world) {
-		a := w.withFiles("a", identity.Leaf{}).on()
-		start := func(name string) *machine { return w.withFiles(name, identity.Leaf{}, a).on() }
+		a := w.withFiles("a", pki.Leaf{}).on()
+		start := func(name string) *machine { return w.withFiles(name, pki.Leaf{}, a).on() }
 		b, c, d := start("b"), start("c"), start("d")
 		w.settle(a, b, c, d)
 		expect := func(when string, want bool) {
@@ -120,8 +120,8 @@ func TestOnlyAnIssuerIsBelievedAlone(t *testing.T) {
 // A cluster with manually issued certificates has no issuer, so its last valid member must be believed.
 func TestRevokedMajorityLearnsOfItWithoutAnIssuer(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
-		a := w.withFiles("a", identity.Leaf{}).on()
-		start := func(name string) *machine { return w.withFiles(name, identity.Leaf{}, a).on() }
+		a := w.withFiles("a", pki.Leaf{}).on()
+		start := func(name string) *machine { return w.withFiles(name, pki.Leaf{}, a).on() }
 		others := []*machine{start("b"), start("c"), start("d")}
 		w.settle(append(others, a)...)
 		a.write("revoked", "node:b\nnode:c\nnode:d\n")

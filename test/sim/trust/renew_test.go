@@ -7,8 +7,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/auth/charter"
+	"github.com/parley-mesh/parley/internal/auth/pki"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
@@ -125,7 +125,7 @@ func TestTrafficOfRenewals(t *testing.T) {
 				if name := fmt.Sprint("n", len(w.machines)); lifetime > 0 {
 					w.invited(w.invite(name, w.machines[0])).on()
 				} else {
-					w.withFiles(name, identity.Leaf{}, w.machines[:min(1, len(w.machines))]...).on()
+					w.withFiles(name, pki.Leaf{}, w.machines[:min(1, len(w.machines))]...).on()
 				}
 			}
 			w.settle(w.machines...)

@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/auth/pki"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
@@ -28,7 +28,7 @@ func (w *world) replaceWithForeignNode(old *machine, isGraceful, hasCharter bool
 		stranger = w.createCluster("prod")[0]
 		stranger.off()
 	} else {
-		stranger = w.withFiles("prod", identity.Leaf{})
+		stranger = w.withFiles("prod", pki.Leaf{})
 	}
 	stranger.ip, dials = old.ip, new(atomic.Int64)
 	w.net.Firewall(old.ip, func(_ uint16, udp bool) bool {
@@ -62,9 +62,9 @@ func TestAddressOfAnotherCAIsNoLongerDialed(t *testing.T) {
 
 func TestConfiguredSeedOfAnotherCAIsStillRetried(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
-		seed := w.withFiles("seed", identity.Leaf{}).on()
-		n := w.withFiles("n", identity.Leaf{}, seed).on()
-		w.settle(seed, n, w.withFiles("other", identity.Leaf{}, n).on())
+		seed := w.withFiles("seed", pki.Leaf{}).on()
+		n := w.withFiles("n", pki.Leaf{}, seed).on()
+		w.settle(seed, n, w.withFiles("other", pki.Leaf{}, n).on())
 		stranger, _ := w.replaceWithForeignNode(seed, true, false)
 		time.Sleep(5 * time.Minute)
 		if s := n.Cluster.Seeds()[0]; s.Err == nil || !strings.Contains(s.Err.Error(), "authority") || time.Since(s.Tried) > time.Minute {
@@ -79,16 +79,16 @@ func TestConfiguredSeedOfAnotherCAIsStillRetried(t *testing.T) {
 // A node that restarts with a certificate of a new CA is found as soon as the others trust that CA.
 func TestAddressIsDialedAgainAfterAChangeOfTrust(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
-		a := w.withFiles("a", identity.Leaf{}).on()
-		b, c := w.withFiles("b", identity.Leaf{}, a).on(), w.withFiles("c", identity.Leaf{}, a).on()
+		a := w.withFiles("a", pki.Leaf{}).on()
+		b, c := w.withFiles("b", pki.Leaf{}, a).on(), w.withFiles("c", pki.Leaf{}, a).on()
 		w.settle(a, b, c)
 		renewed, _ := w.replaceWithForeignNode(c, false, false)
 		time.Sleep(5 * time.Minute)
-		both := a.read(identity.FileAuthority) + renewed.read(identity.FileAuthority)
-		renewed.write(identity.FileAuthority, both)
+		both := a.read(pki.FileAuthority) + renewed.read(pki.FileAuthority)
+		renewed.write(pki.FileAuthority, both)
 		time.Sleep(time.Minute)
-		a.write(identity.FileAuthority, both)
-		b.write(identity.FileAuthority, both)
+		a.write(pki.FileAuthority, both)
+		b.write(pki.FileAuthority, both)
 		w.within(time.Minute, "the node is found", func() bool { return a.lists(renewed) })
 	})
 }

@@ -267,8 +267,8 @@ func TestSlowRequestsBlockNoOtherTraffic(t *testing.T) {
 				flood(t, a, 300, "", nil)
 				time.Sleep(time.Second)
 				for _, topic := range []string{"$topics.test", "$outbox.test", "$stream.test", "$test"} {
-					must(t, b.Mail.Reserve(topic, func(context.Context, string, []byte) ([]byte, error) { return nil, nil }))
-					if took := timed(func() { must(t, a.Mail.SendReserved(t.Context(), "b", topic, nil)) }); took > 50*time.Millisecond {
+					must(t, friend.Of(b.Mail).Reserve(topic, func(context.Context, string, []byte) ([]byte, error) { return nil, nil }))
+					if took := timed(func() { must(t, friend.Of(a.Mail).SendReserved(t.Context(), "b", topic, nil)) }); took > 50*time.Millisecond {
 						t.Errorf("%s took %v, want at most 50 ms", topic, took)
 					}
 				}

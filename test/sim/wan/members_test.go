@@ -13,7 +13,7 @@ import (
 
 	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/cluster"
-	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/auth/pki"
 	"github.com/parley-mesh/parley/parleytest"
 	"github.com/parley-mesh/parley/unicast"
 )
@@ -98,7 +98,7 @@ func TestRejectedFirstCallIsNotDelivered(t *testing.T) {
 		a, b := w.node("a", nil), w.node("b", acknowledge)
 		w.SetLinks(parleytest.Link{RoundTrip: 120 * time.Millisecond})
 		id := b.Cluster.Identity()
-		must(t, os.WriteFile(filepath.Join(id.Dir(), identity.FileRevoked), []byte("node:a\n"), 0o600))
+		must(t, os.WriteFile(filepath.Join(id.Dir(), pki.FileRevoked), []byte("node:a\n"), 0o600))
 		_, err := id.Reload()
 		must(t, err)
 		wantOutcome(t, a.Mail.Send(t.Context(), "b", "", nil), unicast.NotDelivered)

@@ -21,7 +21,7 @@ const pipedTopic = "$test"
 // pipelineTo returns a pipeline from a to b. On b, handle serves its requests.
 func pipelineTo(t *testing.T, a, b *parley.Node, handle func(context.Context, string, []byte) ([]byte, error)) wiring.Pipeline {
 	t.Helper()
-	must(t, b.Mail.Reserve(pipedTopic, handle))
+	must(t, friend.Of(b.Mail).Reserve(pipedTopic, handle))
 	p, err := friend.Of(a.Mail).Pipeline(t.Context(), b.Name(), pipedTopic)
 	must(t, err)
 	t.Cleanup(p.Close)

@@ -14,7 +14,7 @@ import (
 
 	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/cluster"
-	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/auth/pki"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/parleytest"
 	"github.com/parley-mesh/parley/unicast"
@@ -46,12 +46,12 @@ func tcpTime(link parleytest.Link, size int) time.Duration {
 type world struct {
 	*parleytest.Cluster
 	t  *testing.T
-	ca *identity.Authority
+	ca *pki.Authority
 }
 
 func simulate(t *testing.T, test func(*testing.T, *world)) {
 	synctest.Test(t, func(t *testing.T) {
-		ca, err := identity.NewAuthority("wan", identity.AuthorityConfig{})
+		ca, err := pki.NewAuthority("wan", pki.AuthorityConfig{})
 		must(t, err)
 		test(t, &world{parleytest.New(t), t, ca})
 	})
@@ -69,10 +69,10 @@ func onSlowLinks(t *testing.T, test func(*testing.T, *world, parleytest.Link)) {
 func (w *world) secured(cfg parley.Config) parley.Config {
 	w.t.Helper()
 	cfg.Identity = filepath.Join(w.t.TempDir(), cfg.Name)
-	_, err := w.ca.Issue(cfg.Identity, cfg.Name, identity.Leaf{})
+	_, err := w.ca.Issue(cfg.Identity, cfg.Name, pki.Leaf{})
 	must(w.t, err)
 	gossipKey := strings.Repeat("Ab", 21) + "A=\n"
-	must(w.t, os.WriteFile(filepath.Join(cfg.Identity, identity.FileGossipKeys), []byte(gossipKey), 0o600))
+	must(w.t, os.WriteFile(filepath.Join(cfg.Identity, pki.FileGossipKeys), []byte(gossipKey), 0o600))
 	return cfg
 }
 

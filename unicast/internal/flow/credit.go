@@ -1,6 +1,6 @@
 package flow
 
-import "github.com/parley-mesh/parley/codec"
+import "github.com/parley-mesh/parley/internal/protocol/wirefmt"
 
 // limit returns the offset up to which the peer may send.
 func (in *In) limit() uint64 { return max(in.consumed+uint64(in.Window), in.promised) }
@@ -19,13 +19,13 @@ func (in *In) Shrink(window int, offset uint64) {
 	in.Window = window
 }
 
-func (in *In) Credit() codec.StreamCredit {
-	return codec.StreamCredit{Stopped: in.Stopped, Consumed: in.consumed, Limit: in.limit(), Bytes: in.bytes, Messages: in.messages}
+func (in *In) Credit() wirefmt.StreamCredit {
+	return wirefmt.StreamCredit{Stopped: in.Stopped, Consumed: in.consumed, Limit: in.limit(), Bytes: in.bytes, Messages: in.messages}
 }
 
 // TakeWindowUpdate returns the Credit and marks it as advertised. The caller must send the Credit in a frame, which
 // guarantees delivery because frames are resent until they are acknowledged.
-func (in *In) TakeWindowUpdate() codec.StreamCredit {
+func (in *In) TakeWindowUpdate() wirefmt.StreamCredit {
 	c := in.Credit()
 	in.advertised = c.Limit
 	in.advertisedEnd = in.Stopped || in.AllRead()
@@ -36,7 +36,7 @@ func (in *In) TakeWindowUpdate() codec.StreamCredit {
 //
 // The acknowledgment of a new frame counts as a window update, because the peer resends the frame if that
 // acknowledgment is lost. The acknowledgment of a duplicate does not count, because the peer may ignore it.
-func (in *In) AckCredit() codec.StreamCredit {
+func (in *In) AckCredit() wirefmt.StreamCredit {
 	if in.Fresh {
 		return in.TakeWindowUpdate()
 	}

@@ -9,15 +9,15 @@ import (
 	"math/rand/v2"
 	"testing"
 
-	"pgregory.net/rapid"
-
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/internal/testutil/property"
+	"pgregory.net/rapid"
 )
 
 // frameOf returns the frame that carries a chunk.
-func frameOf(c *Chunk) *codec.StreamFrame {
-	return &codec.StreamFrame{Offset: c.Offset, Sum: c.Sum, Fin: c.Fin, Data: bytes.Clone(c.data())}
+func frameOf(c *Chunk) *wirefmt.StreamFrame {
+	return &wirefmt.StreamFrame{Offset: c.Offset, Sum: c.Sum, Fin: c.Fin, Data: bytes.Clone(c.data())}
 }
 
 // flows models both ends of one direction of a stream. The network between them loses, duplicates, delays and
@@ -26,12 +26,12 @@ type flows struct {
 	out Out
 	in  In
 
-	unacked    []*Chunk             // frames without an answer, which are resent
-	frames     []*Chunk             // in transit
-	answers    []flowAnswer         // in transit
-	credits    []codec.StreamCredit // window updates in transit
-	sent       [][]byte             // messages written but not yet read
-	midMessage bool                 // sent[0] is being read
+	unacked    []*Chunk               // frames without an answer, which are resent
+	frames     []*Chunk               // in transit
+	answers    []flowAnswer           // in transit
+	credits    []wirefmt.StreamCredit // window updates in transit
+	sent       [][]byte               // messages written but not yet read
+	midMessage bool                   // sent[0] is being read
 	taken      uint64
 	messages   uint64
 	seed       byte
@@ -39,8 +39,8 @@ type flows struct {
 
 type flowAnswer struct {
 	c      *Chunk
-	state  codec.StreamState
-	credit codec.StreamCredit
+	state  wirefmt.StreamState
+	credit wirefmt.StreamCredit
 }
 
 const (
@@ -102,7 +102,7 @@ func (m *flows) arrive(t *rapid.T, i int, again, owned bool) {
 	if err != nil {
 		t.Fatalf("a valid frame was refused: %v", err)
 	}
-	if state != codec.StreamTaken {
+	if state != wirefmt.StreamTaken {
 		t.Fatalf("a valid frame got state %v with %d early frames, want StreamTaken", state, len(m.in.early))
 	}
 	m.answers = append(m.answers, flowAnswer{c, state, m.in.AckCredit()})
@@ -128,7 +128,7 @@ func (m *flows) answer(t *rapid.T, i int, lost bool) {
 	if err := m.out.ApplyCredit(a.credit); err != nil {
 		t.Fatal(err)
 	}
-	if a.state != codec.StreamTaken {
+	if a.state != wirefmt.StreamTaken {
 		return
 	}
 	for i, c := range m.unacked {
@@ -358,29 +358,29 @@ func TestFlowsStop(t *testing.T) {
 }
 
 func TestInRejectsInvalidFrames(t *testing.T) {
-	frame := func(offset uint64, data string, fin bool) *codec.StreamFrame {
+	frame := func(offset uint64, data string, fin bool) *wirefmt.StreamFrame {
 		whole := "\x0512345\x0512345\x0512345" // the bytes of the stream
 		sum := uint32(0)
 		if end := offset + uint64(len(data)); end <= uint64(len(whole)) {
 			sum = crc32.Checksum([]byte(whole[:end]), Castagnoli)
 		}
-		return &codec.StreamFrame{Offset: offset, Data: []byte(data), Sum: sum, Fin: fin}
+		return &wirefmt.StreamFrame{Offset: offset, Data: []byte(data), Sum: sum, Fin: fin}
 	}
 	for name, row := range map[string]struct {
-		frames []*codec.StreamFrame
+		frames []*wirefmt.StreamFrame
 		want   error
 	}{
-		"altered":            {[]*codec.StreamFrame{frame(0, "\x0512340", false)}, errChecksum},
-		"altered early":      {[]*codec.StreamFrame{frame(6, "\x0512340", false), frame(0, "\x0512345", false)}, errChecksum},
-		"altered end":        {[]*codec.StreamFrame{frame(0, "\x0512345", false), {Offset: 6, Fin: true, Sum: 1}}, errChecksum},
-		"cut again":          {[]*codec.StreamFrame{frame(0, "\x0512345", false), frame(3, "345\x05", false)}, errOverlap},
-		"early cut again":    {[]*codec.StreamFrame{frame(6, "\x0512", false), frame(6, "\x051", false)}, errOverlap},
-		"early over early":   {[]*codec.StreamFrame{frame(6, "\x0512", false), frame(7, "5", false)}, errOverlap},
-		"over early":         {[]*codec.StreamFrame{frame(6, "\x0512", false), frame(0, "\x0512345\x05", false)}, errOverlap},
-		"two ends":           {[]*codec.StreamFrame{frame(6, "", true), frame(12, "", true)}, errBadEnd},
-		"end before the end": {[]*codec.StreamFrame{frame(0, "\x0512345", false), frame(3, "", true)}, errBadEnd},
-		"end before early":   {[]*codec.StreamFrame{frame(6, "\x0512345", false), frame(6, "", true)}, errBadEnd},
-		"data after the end": {[]*codec.StreamFrame{frame(6, "", true), frame(6, "\x05", false)}, errBadEnd},
+		"altered":            {[]*wirefmt.StreamFrame{frame(0, "\x0512340", false)}, errChecksum},
+		"altered early":      {[]*wirefmt.StreamFrame{frame(6, "\x0512340", false), frame(0, "\x0512345", false)}, errChecksum},
+		"altered end":        {[]*wirefmt.StreamFrame{frame(0, "\x0512345", false), {Offset: 6, Fin: true, Sum: 1}}, errChecksum},
+		"cut again":          {[]*wirefmt.StreamFrame{frame(0, "\x0512345", false), frame(3, "345\x05", false)}, errOverlap},
+		"early cut again":    {[]*wirefmt.StreamFrame{frame(6, "\x0512", false), frame(6, "\x051", false)}, errOverlap},
+		"early over early":   {[]*wirefmt.StreamFrame{frame(6, "\x0512", false), frame(7, "5", false)}, errOverlap},
+		"over early":         {[]*wirefmt.StreamFrame{frame(6, "\x0512", false), frame(0, "\x0512345\x05", false)}, errOverlap},
+		"two ends":           {[]*wirefmt.StreamFrame{frame(6, "", true), frame(12, "", true)}, errBadEnd},
+		"end before the end": {[]*wirefmt.StreamFrame{frame(0, "\x0512345", false), frame(3, "", true)}, errBadEnd},
+		"end before early":   {[]*wirefmt.StreamFrame{frame(6, "\x0512345", false), frame(6, "", true)}, errBadEnd},
+		"data after the end": {[]*wirefmt.StreamFrame{frame(6, "", true), frame(6, "\x05", false)}, errBadEnd},
 	} {
 		t.Run(name, func(t *testing.T) {
 			in := In{Window: 1000, MaxMessage: 10, MaxEarly: 10}
@@ -412,7 +412,7 @@ func TestInRejectsInvalidFrames(t *testing.T) {
 				func(in *In) error { _, err := in.Read(make([]byte, 100)); return err },
 			} {
 				in := In{Window: 1000, MaxMessage: 10, MaxEarly: 10}
-				f := codec.StreamFrame{Data: []byte(row.bytes), Fin: true, Sum: crc32.Checksum([]byte(row.bytes), Castagnoli)}
+				f := wirefmt.StreamFrame{Data: []byte(row.bytes), Fin: true, Sum: crc32.Checksum([]byte(row.bytes), Castagnoli)}
 				if _, err := in.Accept(&f, false); err != nil {
 					t.Fatal(err)
 				}
@@ -443,8 +443,8 @@ func TestInflowSmallPieces(t *testing.T) {
 		data[i] = byte(rnd.Uint32())
 	}
 	for i := range n {
-		f := codec.StreamFrame{Offset: uint64(i), Data: data[i : i+1], Sum: crc32.Checksum(data[:i+1], Castagnoli)}
-		if s, err := in.Accept(&f, false); s != codec.StreamTaken || err != nil {
+		f := wirefmt.StreamFrame{Offset: uint64(i), Data: data[i : i+1], Sum: crc32.Checksum(data[:i+1], Castagnoli)}
+		if s, err := in.Accept(&f, false); s != wirefmt.StreamTaken || err != nil {
 			t.Fatal(fmt.Sprint("byte ", i, ": got"), s, err, "want StreamTaken")
 		}
 	}
@@ -455,8 +455,8 @@ func TestInflowSmallPieces(t *testing.T) {
 	if memory > n+n/16 || in.Waiting() != n {
 		t.Errorf("%d bytes use %d of memory, want at most 1/16 more", n, memory)
 	}
-	f := codec.StreamFrame{Offset: n, Data: []byte{0}, Sum: 0}
-	if s, err := in.Accept(&f, false); s != codec.StreamFull || err != nil {
+	f := wirefmt.StreamFrame{Offset: n, Data: []byte{0}, Sum: 0}
+	if s, err := in.Accept(&f, false); s != wirefmt.StreamFull || err != nil {
 		t.Errorf("beyond the window: got %v, %v; want StreamFull", s, err)
 	}
 }

@@ -8,6 +8,7 @@ import (
 	"slices"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 )
 
 // In is the receiving direction of a stream. It buffers the data that has arrived but has not been read. Its errors
@@ -62,10 +63,10 @@ var (
 )
 
 // Accept applies a received frame. It copies the frame's data unless owned is set.
-func (in *In) Accept(f *codec.StreamFrame, owned bool) (codec.StreamState, error) {
+func (in *In) Accept(f *wirefmt.StreamFrame, owned bool) (wirefmt.StreamState, error) {
 	in.Fresh = false
 	if len(f.Data) == 0 && !f.Fin {
-		return codec.StreamTaken, nil // a window update or a liveness check
+		return wirefmt.StreamTaken, nil // a window update or a liveness check
 	}
 	end := f.Offset + uint64(len(f.Data))
 	if in.endKnown && (end > in.end || f.Fin && end != in.end) {
@@ -76,11 +77,11 @@ func (in *In) Accept(f *codec.StreamFrame, owned bool) (codec.StreamState, error
 		if f.Fin {
 			in.endKnown, in.end = true, end
 		}
-		return codec.StreamTaken, nil
+		return wirefmt.StreamTaken, nil
 	}
 	if end > in.limit() {
 		// The peer keeps the frame, and sends it again.
-		return codec.StreamFull, nil
+		return wirefmt.StreamFull, nil
 	}
 	if f.Fin && !in.endKnown {
 		if end < in.furthest() {
@@ -91,12 +92,12 @@ func (in *In) Accept(f *codec.StreamFrame, owned bool) (codec.StreamState, error
 	}
 	switch {
 	case end <= in.next && (len(f.Data) > 0 || f.Offset != in.next):
-		return codec.StreamTaken, nil // a duplicate, resent because its acknowledgment was lost
+		return wirefmt.StreamTaken, nil // a duplicate, resent because its acknowledgment was lost
 	case f.Offset <= in.next:
 		// The frame is next in order. If it overlaps earlier data, advance returns an error.
-		return codec.StreamTaken, in.advance(f, owned)
+		return wirefmt.StreamTaken, in.advance(f, owned)
 	case len(f.Data) == 0:
-		return codec.StreamTaken, nil // an out-of-order end of stream, which was recorded above
+		return wirefmt.StreamTaken, nil // an out-of-order end of stream, which was recorded above
 	}
 	return in.keep(f, owned)
 }
@@ -108,7 +109,7 @@ func (in *In) furthest() uint64 {
 	return in.next
 }
 
-func (in *In) advance(f *codec.StreamFrame, owned bool) error {
+func (in *In) advance(f *wirefmt.StreamFrame, owned bool) error {
 	if err := in.append(earlyFrame{f.Offset, f.Sum, f.Data}, owned); err != nil {
 		return err
 	}
@@ -122,24 +123,24 @@ func (in *In) advance(f *codec.StreamFrame, owned bool) error {
 	return nil
 }
 
-func (in *In) keep(f *codec.StreamFrame, owned bool) (codec.StreamState, error) {
+func (in *In) keep(f *wirefmt.StreamFrame, owned bool) (wirefmt.StreamState, error) {
 	e := earlyFrame{f.Offset, f.Sum, f.Data}
 	i, found := slices.BinarySearchFunc(in.early, e, func(a, b earlyFrame) int { return cmp.Compare(a.offset, b.offset) })
 	if found && in.early[i].end() == e.end() {
-		return codec.StreamTaken, nil
+		return wirefmt.StreamTaken, nil
 	}
 	if i > 0 && in.early[i-1].end() > e.offset || i < len(in.early) && e.end() > in.early[i].offset {
 		return 0, errOverlap
 	}
 	if len(in.early) >= in.MaxEarly {
-		return codec.StreamFull, nil
+		return wirefmt.StreamFull, nil
 	}
 	if !owned {
 		e.data = slices.Clone(e.data)
 	}
 	in.early = slices.Insert(in.early, i, e)
 	in.Fresh = true
-	return codec.StreamTaken, nil
+	return wirefmt.StreamTaken, nil
 }
 
 func (in *In) append(e earlyFrame, owned bool) error {

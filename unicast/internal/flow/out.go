@@ -7,33 +7,33 @@ import (
 	"slices"
 	"sync"
 
-	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 )
 
 // A Chunk is the buffer for one outgoing frame.
 type Chunk struct {
-	Buf    []byte // codec.StreamOverhead bytes reserved for the header, followed by the data
+	Buf    []byte // wirefmt.StreamOverhead bytes reserved for the header, followed by the data
 	Offset uint64
 	Sum    uint32 // running checksum of the direction up to the end of this data
 	Fin    bool   // this is the last frame of the direction
 	number uint64 // the frame's sequence number
 }
 
-func NewEmptyChunk() *Chunk { return &Chunk{Buf: make([]byte, codec.StreamOverhead)} }
+func NewEmptyChunk() *Chunk { return &Chunk{Buf: make([]byte, wirefmt.StreamOverhead)} }
 
-func (c *Chunk) data() []byte { return c.Buf[codec.StreamOverhead:] }
+func (c *Chunk) data() []byte { return c.Buf[wirefmt.StreamOverhead:] }
 
-func (c *Chunk) Size() int { return len(c.Buf) - codec.StreamOverhead }
+func (c *Chunk) Size() int { return len(c.Buf) - wirefmt.StreamOverhead }
 
-type fullBuffer [codec.StreamOverhead + MaxFrame]byte
+type fullBuffer [wirefmt.StreamOverhead + MaxFrame]byte
 
 var buffers = sync.Pool{New: func() any { return new(fullBuffer) }}
 
 func newBuffer(size int) []byte {
 	if size < MaxFrame/4 {
-		return make([]byte, codec.StreamOverhead, codec.StreamOverhead+size)
+		return make([]byte, wirefmt.StreamOverhead, wirefmt.StreamOverhead+size)
 	}
-	return buffers.Get().(*fullBuffer)[:codec.StreamOverhead]
+	return buffers.Get().(*fullBuffer)[:wirefmt.StreamOverhead]
 }
 
 // Out is the sending direction of a stream. It holds the unacknowledged data and the peer's credit.
@@ -53,12 +53,12 @@ type Out struct {
 	sentSum    uint32 // checksum of the data before sent
 	frames     uint64 // number of the next frame
 
-	Credit   codec.StreamCredit // the highest values that the peer has reported
-	Fin      bool               // nothing more will be written
-	finSent  bool               // the final frame has been sent
-	finAcked bool               // the final frame has been acknowledged
-	ceiling  uint64             // if not 0, the largest window that ApplyCredit accepts; see GiveUpCredit
-	dropped  bool               // data was discarded because the peer stopped reading
+	Credit   wirefmt.StreamCredit // the highest values that the peer has reported
+	Fin      bool                 // nothing more will be written
+	finSent  bool                 // the final frame has been sent
+	finAcked bool                 // the final frame has been acknowledged
+	ceiling  uint64               // if not 0, the largest window that ApplyCredit accepts; see GiveUpCredit
+	dropped  bool                 // data was discarded because the peer stopped reading
 }
 
 var errFalseCredit = errors.New("the peer acknowledged data that was not sent")
@@ -150,7 +150,7 @@ func (o *Out) Next() *Chunk {
 func (o *Out) take() *Chunk {
 	if len(o.Chunks) == 0 {
 		// The final frame has no data.
-		return &Chunk{Buf: make([]byte, codec.StreamOverhead), Offset: o.sent, Sum: o.sentSum}
+		return &Chunk{Buf: make([]byte, wirefmt.StreamOverhead), Offset: o.sent, Sum: o.sentSum}
 	}
 	first, size := o.Chunks[0], o.fullSize()
 	if first.Size() <= size {
@@ -160,7 +160,7 @@ func (o *Out) take() *Chunk {
 	}
 	// Split the chunk. This happens only on a slow link, so the cost of copying does not matter. The remainder's header
 	// overwrites the bytes that were just copied.
-	part := &Chunk{Buf: slices.Clone(first.Buf[:codec.StreamOverhead+size]), Offset: first.Offset}
+	part := &Chunk{Buf: slices.Clone(first.Buf[:wirefmt.StreamOverhead+size]), Offset: first.Offset}
 	part.Sum = crc32.Update(o.sentSum, Castagnoli, part.data())
 	first.Buf = first.Buf[size:]
 	first.Offset += uint64(size)
@@ -186,7 +186,7 @@ func (o *Out) Arrived(c *Chunk) {
 }
 
 // ApplyCredit applies a window update. Updates may arrive out of order, so it keeps the highest value of each field.
-func (o *Out) ApplyCredit(c codec.StreamCredit) error {
+func (o *Out) ApplyCredit(c wirefmt.StreamCredit) error {
 	if c.Consumed > o.sent {
 		return errFalseCredit
 	}

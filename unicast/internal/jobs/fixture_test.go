@@ -11,8 +11,8 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/unicast/internal/peer"
 )
 
@@ -127,25 +127,25 @@ func (g *fakeGroup) Probe(member string) Result {
 	return Result{RTT: memberRTT, Verdict: Answered}
 }
 
-func (g *fakeGroup) CallQueue(member string, _ Route, job codec.Job, request codec.Line, _ Terms) (codec.LineAnswer, Result) {
+func (g *fakeGroup) CallQueue(member string, _ Route, job wirefmt.Job, request wirefmt.Line, _ Terms) (wirefmt.LineAnswer, Result) {
 	slots, id, r := g.member(member).slotsFor(job.Topic), TicketID{"sender", job.Ticket}, g.Probe(member)
 	if r.Verdict != Answered {
-		return codec.LineAnswer{}, r
+		return wirefmt.LineAnswer{}, r
 	}
 	if request.Release {
 		time.Sleep(time.Microsecond) // it must not overtake a ticket that was sent at the same instant
 		slots.Release(id, int(request.Slots))
-		return codec.LineAnswer{}, r
+		return wirefmt.LineAnswer{}, r
 	}
 	t := &Ticket{TicketID: id, Group: job.Group, Want: int(request.Slots), RTT: memberRTT, Sender: g.Context(), MayShare: request.MayShare}
 	if shared := slots.Enqueue(t); shared != 0 {
-		return codec.LineAnswer{Shared: shared}, r
+		return wirefmt.LineAnswer{Shared: shared}, r
 	}
 	select {
 	case n := <-t.Granted():
-		return codec.LineAnswer{Slots: uint8(n)}, r
+		return wirefmt.LineAnswer{Slots: uint8(n)}, r
 	case <-g.Context().Done():
-		return codec.LineAnswer{}, r
+		return wirefmt.LineAnswer{}, r
 	}
 }
 

@@ -7,6 +7,7 @@ import (
 	"sync"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 )
 
 // keptQueues is the minimum number of queues before unused ones are dropped.
@@ -16,11 +17,11 @@ type Host interface {
 	// Members returns the members of group or, if names is not empty, those nodes. It does not block.
 	Members(group string, names []string) Membership
 
-	// FetchMembers waits until the Directory has fetched the data that is missing from Members.
+	// FetchMembers waits until the member list has fetched the data that is missing from Members.
 	FetchMembers(ctx context.Context, group string)
 
 	// CallQueue sends a request to reserve or release slots to a member, and waits for the reply.
-	CallQueue(member string, route Route, job codec.Job, line codec.Line, terms Terms) (codec.LineAnswer, Result)
+	CallQueue(member string, route Route, job wirefmt.Job, line wirefmt.Line, terms Terms) (wirefmt.LineAnswer, Result)
 
 	// Probe pings a member. The Verdict is Answered if a job can reach it.
 	Probe(member string) Result
@@ -86,7 +87,7 @@ type Key struct {
 	Topic      string // the application's topic
 	Reserved   string // the reserved topic that the jobs are sent to; empty for application messages
 	Kind       codec.Kind
-	Unlisted   bool // the caller supplies the member list instead of the Directory
+	Unlisted   bool // the caller supplies the member list instead of the member list
 	Stored     bool // the caller persists each attempt, so tickets prefetch further ahead
 	NoPrefetch bool // tickets ask only for slots that are free
 	Large      bool // the jobs exceed LargeJob; they have a separate queue so that small jobs need not wait for their transfer

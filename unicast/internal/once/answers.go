@@ -5,7 +5,7 @@ import (
 	"slices"
 	"sync/atomic"
 
-	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 )
 
 // These limits apply to the answers that a receiver caches for retries. The oldest answers are evicted first, after
@@ -30,7 +30,7 @@ const (
 
 // An Answer is the result of handling a message, as it is reported to the sender.
 type Answer struct {
-	Status codec.Status
+	Status wirefmt.Status
 	Text   string
 	Body   []byte // the reply to a Request
 }
@@ -67,7 +67,7 @@ func (r *answers) add(seq uint64, a *Answer, lent bool) {
 	if len(a.Text)+len(a.Body) > smallAnswer {
 		log, limit = &r.large, largeKept
 	}
-	text, body, kept := a.Text[:min(len(a.Text), codec.MaxText)], a.Body, []byte(nil)
+	text, body, kept := a.Text[:min(len(a.Text), wirefmt.MaxText)], a.Body, []byte(nil)
 	if !lent && len(body) > blockSize/8 {
 		body, kept = nil, body
 	}
@@ -155,7 +155,7 @@ func (l *answerLog) get(seq uint64) (Answer, bool) {
 			body := recordHeader + int(binary.BigEndian.Uint16(record[10:]))
 			end := body + int(binary.BigEndian.Uint32(record[12:]))
 			if binary.BigEndian.Uint64(record) == seq {
-				a := Answer{codec.Status(record[8]), string(record[recordHeader:body]), b.body}
+				a := Answer{wirefmt.Status(record[8]), string(record[recordHeader:body]), b.body}
 				if a.Body == nil && record[9] != 0 {
 					a.Body = slices.Clone(record[body:end]) // the block will be reused
 				}

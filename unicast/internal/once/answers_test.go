@@ -7,11 +7,10 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"pgregory.net/rapid"
-
-	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/internal/testutil/property"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
+	"pgregory.net/rapid"
 )
 
 func sameAnswer(a, b Answer) bool {
@@ -33,7 +32,7 @@ func (b answerBurst) isLarge() bool { return b.size() > smallAnswer }
 // answer returns answer i of the burst, which differs from its neighbors.
 func (b answerBurst) answer(i int) Answer {
 	seq := b.first + uint64(i)
-	a := Answer{Status: codec.Status(seq % 3), Text: strings.Repeat(string(rune('a'+seq%26)), b.text)}
+	a := Answer{Status: wirefmt.Status(seq % 3), Text: strings.Repeat(string(rune('a'+seq%26)), b.text)}
 	if b.body >= 0 {
 		a.Body = bytes.Repeat([]byte{byte(seq)}, b.body)
 	}

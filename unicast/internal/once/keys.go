@@ -5,6 +5,7 @@ import (
 	"sync"
 
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 )
 
 // keptReplyBytes limits the replies that are stored under keys. The first smallAnswer bytes of each reply do not count,
@@ -42,7 +43,7 @@ type Content struct {
 	hash     digest
 }
 
-func ContentOf(env *codec.Envelope) Content {
+func ContentOf(env *wirefmt.Envelope) Content {
 	return Content{env.Kind, env.Extras.Accept, env.Topic, len(env.Body), digestOf(env.Body)}
 }
 
@@ -88,7 +89,7 @@ func (x *Keys) Finish(one *Keyed, a Answer) {
 	}
 	o.Answer, o.isDone, o.waiters = a, true, nil
 	switch a.Status {
-	case codec.StatusNoHandler, codec.StatusBusy, codec.StatusClosing:
+	case wirefmt.StatusNoHandler, wirefmt.StatusBusy, wirefmt.StatusClosing:
 		// The message was rejected, so a retry may use its key.
 		x.remove(one)
 	default:

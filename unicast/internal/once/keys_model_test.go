@@ -5,11 +5,11 @@ import (
 	"testing"
 	"time"
 
-	"pgregory.net/rapid"
-
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/protocol"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/internal/testutil/property"
+	"pgregory.net/rapid"
 )
 
 // keyedCall is a message with an idempotency key.
@@ -51,7 +51,7 @@ func (m *keysMachine) begin(t *rapid.T) {
 		topic:    rapid.SampledFrom([]string{"x", "y"}).Draw(t, "topic"),
 		isScoped: rapid.Bool().Draw(t, "scoped"),
 	}
-	content, key := ContentOf(&codec.Envelope{Kind: codec.KindSend, Topic: c.topic}), c.key
+	content, key := ContentOf(&wirefmt.Envelope{Kind: codec.KindSend, Topic: c.topic}), c.key
 	if c.isScoped {
 		key = protocol.BindKey(content.Kind.String(), c.topic, c.key)
 	}
@@ -78,8 +78,8 @@ func (m *keysMachine) finish(t *rapid.T) {
 		t.Skip("no handler is running")
 	}
 	r := running[rapid.IntRange(0, len(running)-1).Draw(t, "handler")]
-	rejections := []codec.Status{codec.StatusNoHandler, codec.StatusBusy, codec.StatusClosing}
-	statuses := append([]codec.Status{codec.StatusOK, codec.StatusOK, codec.StatusHandlerError}, rejections...)
+	rejections := []wirefmt.Status{wirefmt.StatusNoHandler, wirefmt.StatusBusy, wirefmt.StatusClosing}
+	statuses := append([]wirefmt.Status{wirefmt.StatusOK, wirefmt.StatusOK, wirefmt.StatusHandlerError}, rejections...)
 	body := rapid.SampledFrom([][]byte{nil, {1}, make([]byte, 300), make([]byte, 3000)}).Draw(t, "body")
 	a := Answer{rapid.SampledFrom(statuses).Draw(t, "status"), rapid.SampledFrom([]string{"", "text"}).Draw(t, "text"), body}
 	_, waiting := m.keys.Read(r.real)

@@ -7,14 +7,14 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 )
 
 // handle runs a message with a key unless the key is known or refused, and reports whether it ran.
 func (x *Keys) handle(from, key string, reply []byte) bool {
 	one, mine := x.Begin(from, key, Content{})
 	if mine {
-		x.Finish(one, Answer{Status: codec.StatusOK, Body: reply})
+		x.Finish(one, Answer{Status: wirefmt.StatusOK, Body: reply})
 	}
 	return mine
 }
@@ -39,7 +39,7 @@ func (x *Keys) stored(t *testing.T, from, key string) Original {
 
 func TestLargestRepliesAreEvictedBeforeAnyKey(t *testing.T) {
 	var x Keys
-	reply := make([]byte, codec.MaxBody)
+	reply := make([]byte, wirefmt.MaxBody)
 	x.handle("node1", "small", reply[:10])
 	x.handle("node1", "medium", reply[:1000])
 	for i := range 5 {
@@ -50,7 +50,7 @@ func TestLargestRepliesAreEvictedBeforeAnyKey(t *testing.T) {
 			t.Errorf("the %s reply was evicted", key)
 		}
 	}
-	if o := x.stored(t, "node2", "0"); !o.IsEvicted || o.Answer.Body != nil || o.Answer.Status != codec.StatusOK {
+	if o := x.stored(t, "node2", "0"); !o.IsEvicted || o.Answer.Body != nil || o.Answer.Status != wirefmt.StatusOK {
 		t.Error("the oldest large reply was kept, or lost its status")
 	}
 	if x.stored(t, "node2", "4").IsEvicted {
@@ -90,7 +90,7 @@ func TestNewestKeysNeverExpire(t *testing.T) {
 }
 
 func (x *SentKeys) begin(key string) *KeyedCall {
-	return x.Begin(&codec.Envelope{To: "node2", Extras: codec.Extras{Key: key}}, "")
+	return x.Begin(&wirefmt.Envelope{To: "node2", Extras: wirefmt.Extras{Key: key}}, "")
 }
 
 func TestUnfinishedCallTiesItsKeyToItsInstance(t *testing.T) {

@@ -13,6 +13,7 @@ import (
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/limit/lru"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 )
 
 // A receiver remembers the last 32,768 IDs from each of 32,768 sender instances. A sender's pushes and each of its
@@ -114,7 +115,7 @@ const (
 
 // Begin returns the state of the message env. If the message is new, Begin records that e is handling it, and the
 // caller must call Finish.
-func (s *Seen) Begin(e *Run, env *codec.Envelope) (Progress, *Waiters, Answer) {
+func (s *Seen) Begin(e *Run, env *wirefmt.Envelope) (Progress, *Waiters, Answer) {
 	w, seq := s.of(keyOf(env.From, env.ID)), env.ID.Seq()
 	covered := !env.Extras.Resent || s.covers(env.From, env.Extras.Age)
 	w.mu.Lock()
@@ -132,7 +133,7 @@ func (s *Seen) Begin(e *Run, env *codec.Envelope) (Progress, *Waiters, Answer) {
 		return IsRunning, running.waiters, Answer{}
 	}
 	if !late && w.marks.wordOf(seq).ok&(1<<(seq%64)) != 0 {
-		return IsAnswered, nil, Answer{Status: codec.StatusOK}
+		return IsAnswered, nil, Answer{Status: wirefmt.StatusOK}
 	}
 	if a, ok := w.answers.get(seq); ok {
 		return IsAnswered, nil, a
@@ -155,7 +156,7 @@ func (s *Seen) Finish(e *Run, a Answer, lent bool) {
 			break
 		}
 	}
-	if inWindow := w.top/64-seq/64 < windowWords; inWindow && a.Status == codec.StatusOK && a.Body == nil {
+	if inWindow := w.top/64-seq/64 < windowWords; inWindow && a.Status == wirefmt.StatusOK && a.Body == nil {
 		// Success without a reply is the most common answer, and is stored as a single bit.
 		w.marks.wordOf(seq).ok |= 1 << (seq % 64)
 	} else {

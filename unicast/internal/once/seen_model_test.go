@@ -8,12 +8,12 @@ import (
 	"testing"
 	"time"
 
-	"pgregory.net/rapid"
-
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/internal/testutil/property"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
+	"pgregory.net/rapid"
 )
 
 // modelSenders is the limit of senders in the model. It is small, so that evictions are cheap.
@@ -95,26 +95,26 @@ func (m *seenMachine) send(t *rapid.T) {
 	s := m.streams[rapid.IntRange(0, len(m.streams)-1).Draw(t, "stream")]
 	s.next += max(1, rapid.SampledFrom(distances).Draw(t, "distance"))
 	kind := rapid.SampledFrom([]codec.Kind{codec.KindSend, codec.KindRequest}).Draw(t, "kind")
-	c := &call{callStream: s, id: codec.NewID(s.instance, s.next), kind: kind, sent: time.Now()}
+	c := &call{callStream: s, id: wirefmt.NewID(s.instance, s.next), kind: kind, sent: time.Now()}
 	m.calls = append(m.calls, c)
 	if rapid.IntRange(0, 3).Draw(t, "delay") < 3 {
-		m.deliver(t, c, codec.Extras{})
+		m.deliver(t, c, wirefmt.Extras{})
 	}
 }
 
 // deliverCopy delivers a delayed original, or a retry whose stated age excludes its time in transit.
 func (m *seenMachine) deliverCopy(t *rapid.T) {
 	c := m.drawCall(t)
-	var extras codec.Extras
+	var extras wirefmt.Extras
 	if rapid.IntRange(0, 3).Draw(t, "copy") < 3 {
 		transit := rapid.SampledFrom([]time.Duration{0, MaxTransit - time.Millisecond}).Draw(t, "transit")
-		extras = codec.Extras{Resent: true, Age: max(0, time.Since(c.sent)-transit) + time.Millisecond}
+		extras = wirefmt.Extras{Resent: true, Age: max(0, time.Since(c.sent)-transit) + time.Millisecond}
 	}
 	m.deliver(t, c, extras)
 }
 
-func (m *seenMachine) deliver(t *rapid.T, c *call, extras codec.Extras) {
-	env, run := &codec.Envelope{Kind: c.kind, ID: c.id, From: c.from, Extras: extras}, newRun()
+func (m *seenMachine) deliver(t *rapid.T, c *call, extras wirefmt.Extras) {
+	env, run := &wirefmt.Envelope{Kind: c.kind, ID: c.id, From: c.from, Extras: extras}, newRun()
 	got, waiters, answer := m.seen.Begin(run, env)
 	want, mayBeForgotten := m.expect(c, extras)
 	if got != want && (got != IsForgotten || !mayBeForgotten) {
@@ -137,7 +137,7 @@ func (m *seenMachine) deliver(t *rapid.T, c *call, extras codec.Extras) {
 }
 
 // expect returns the progress of a copy, and whether the limits of the receiver also permit IsForgotten.
-func (m *seenMachine) expect(c *call, extras codec.Extras) (want Progress, mayBeForgotten bool) {
+func (m *seenMachine) expect(c *call, extras wirefmt.Extras) (want Progress, mayBeForgotten bool) {
 	mayBeLate := c.top >= c.id.Seq()+seenWindow
 	switch {
 	case c.isRunning():
@@ -161,9 +161,9 @@ func (m *seenMachine) finish(t *rapid.T) {
 	}
 	c := running[rapid.IntRange(0, len(running)-1).Draw(t, "handler")]
 	body := rapid.SampledFrom([][]byte{nil, {}, []byte(c.id.String())}).Draw(t, "body")
-	c.answer = Answer{Status: codec.StatusOK, Body: body}
+	c.answer = Answer{Status: wirefmt.StatusOK, Body: body}
 	if rapid.IntRange(0, 3).Draw(t, "result") == 3 {
-		c.answer = Answer{Status: codec.StatusHandlerError, Text: c.id.String()}
+		c.answer = Answer{Status: wirefmt.StatusHandlerError, Text: c.id.String()}
 	}
 	given, isLent := c.answer, rapid.Bool().Draw(t, "lent")
 	given.Body = bytes.Clone(given.Body)
@@ -175,7 +175,7 @@ func (m *seenMachine) finish(t *rapid.T) {
 		t.Fatalf("%v: the waiters got %+v (done: %v), want %+v", c.id, c.waiters.Answer, isClosed(c.waiters.Done), c.answer)
 	}
 	c.run = nil
-	c.isInWindow = c.answer.Status == codec.StatusOK && c.answer.Body == nil && c.top < c.id.Seq()+ringSize
+	c.isInWindow = c.answer.Status == wirefmt.StatusOK && c.answer.Body == nil && c.top < c.id.Seq()+ringSize
 }
 
 func (m *seenMachine) cancel(t *rapid.T) {
@@ -217,7 +217,7 @@ func (m *seenMachine) flood(name func() string) {
 	for range 3 * modelSenders {
 		time.Sleep(time.Millisecond)
 		m.instances++
-		m.seen.First(name(), codec.NewID(1000+m.instances, 1))
+		m.seen.First(name(), wirefmt.NewID(1000+m.instances, 1))
 	}
 	m.seen.limit = 0
 }

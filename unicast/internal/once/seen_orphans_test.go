@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 )
 
 func TestHandlersStopOnlyOnceTheirSenderIsGone(t *testing.T) {
@@ -49,7 +49,7 @@ func TestHandlersStopOnlyOnceTheirSenderIsGone(t *testing.T) {
 				for letter != ' ' && len(runs) < 2 {
 					seq += runningLists // both are in one list
 					runs = append(runs, newRun())
-					s.Begin(runs[len(runs)-1], &codec.Envelope{From: "x", ID: codec.NewID(1, seq)})
+					s.Begin(runs[len(runs)-1], &wirefmt.Envelope{From: "x", ID: wirefmt.NewID(1, seq)})
 				}
 				gone, busy := s.StopOrphans(func(string) (uint64, bool) { return listings[letter].instance, listings[letter].failed })
 
@@ -70,9 +70,9 @@ func TestHandlersStopOnlyOnceTheirSenderIsGone(t *testing.T) {
 func TestIdleSendersDoNotHideAnOrphan(t *testing.T) {
 	var s Seen
 	for instance := range uint64(100) {
-		s.First("idle", codec.NewID(instance, 1))
+		s.First("idle", wirefmt.NewID(instance, 1))
 	}
-	s.Begin(newRun(), &codec.Envelope{From: "x", ID: codec.NewID(1, 1)})
+	s.Begin(newRun(), &wirefmt.Envelope{From: "x", ID: wirefmt.NewID(1, 1)})
 	s.StopOrphans(func(string) (uint64, bool) { return 1, false })
 	if gone, _ := s.StopOrphans(func(string) (uint64, bool) { return 1, true }); !slices.Equal(gone, []string{"x"}) {
 		t.Errorf("got %v, want [x]", gone)

@@ -3,10 +3,9 @@ package once
 import (
 	"testing"
 
-	"pgregory.net/rapid"
-
-	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/internal/testutil/property"
+	"pgregory.net/rapid"
 )
 
 // ringSize is the distance between two sequence numbers that share a bit of a window.
@@ -36,7 +35,7 @@ func TestPushIsDroppedOnlyIfItIsADuplicate(t *testing.T) {
 		}
 		for _, m := range senders {
 			m.arrived, m.arrivedLate = map[uint64]bool{m.top: true}, make(map[uint64]bool)
-			if !s.First(m.from, codec.NewID(m.instance, m.top)) {
+			if !s.First(m.from, wirefmt.NewID(m.instance, m.top)) {
 				t.Fatalf("got a duplicate for the first push of %+v, want a new push", m)
 			}
 		}
@@ -48,7 +47,7 @@ func TestPushIsDroppedOnlyIfItIsADuplicate(t *testing.T) {
 				seq = m.top + distance
 			}
 			m.top = max(m.top, seq)
-			got := s.First(m.from, codec.NewID(m.instance, seq))
+			got := s.First(m.from, wirefmt.NewID(m.instance, seq))
 			isRemembered := m.arrived[seq] && m.top-seq < seenWindow || m.arrivedLate[seq]
 			if got && isRemembered || !got && !m.arrived[seq] {
 				t.Fatalf("push %d after %d: got new = %v, want %v", seq, m.top, got, !got)
@@ -62,12 +61,12 @@ func TestFullWindowRemembersEveryPush(t *testing.T) {
 	var s Seen
 	const count = 3*seenWindow + 1
 	for seq := range uint64(count) {
-		if !s.First("x", codec.NewID(1, seq)) {
+		if !s.First("x", wirefmt.NewID(1, seq)) {
 			t.Fatalf("push %d: got a duplicate, want a new push", seq)
 		}
 	}
 	for seq := uint64(count - seenWindow); seq < count; seq++ {
-		if s.First("x", codec.NewID(1, seq)) {
+		if s.First("x", wirefmt.NewID(1, seq)) {
 			t.Fatalf("push %d: got a new push, want a duplicate", seq)
 		}
 	}

@@ -11,7 +11,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 )
 
 // testSenders replaces seenSenders, so that evictions are quick to provoke.
@@ -24,16 +24,16 @@ func TestSeenRemembersAFleet(t *testing.T) {
 		var s Seen
 		s.Start(time.Now())
 		time.Sleep(time.Minute)
-		call := func(sender uint64) *codec.Envelope {
-			return &codec.Envelope{From: fmt.Sprint("dev", sender), ID: codec.NewID(sender, 1<<62+sender)}
+		call := func(sender uint64) *wirefmt.Envelope {
+			return &wirefmt.Envelope{From: fmt.Sprint("dev", sender), ID: wirefmt.NewID(sender, 1<<62+sender)}
 		}
 		var before, after runtime.MemStats
 		runtime.ReadMemStats(&before)
 		for sender := range uint64(senders) {
 			run := new(Run)
 			s.Begin(run, call(sender))
-			s.Finish(run, Answer{Status: codec.StatusOK}, false)
-			s.First(call(sender).From, codec.NewID(sender, PushSeq|1))
+			s.Finish(run, Answer{Status: wirefmt.StatusOK}, false)
+			s.First(call(sender).From, wirefmt.NewID(sender, PushSeq|1))
 		}
 		runtime.ReadMemStats(&after)
 		if each := (after.TotalAlloc - before.TotalAlloc) / senders; each > 6<<10 {
@@ -41,7 +41,7 @@ func TestSeenRemembersAFleet(t *testing.T) {
 		}
 		for sender := range uint64(senders) {
 			retry := call(sender)
-			retry.Extras = codec.Extras{Resent: true, Age: time.Second}
+			retry.Extras = wirefmt.Extras{Resent: true, Age: time.Second}
 			if progress, _, _ := s.Begin(new(Run), retry); progress != IsAnswered {
 				t.Fatalf("the retry of sender %d got progress %d, want IsAnswered", sender, progress)
 			}
@@ -58,7 +58,7 @@ func TestSeenIsConcurrent(t *testing.T) {
 	for range 4 {
 		wg.Go(func() {
 			for i := range n {
-				if s.First("x", codec.NewID(uint64(i%40), uint64(i))) {
+				if s.First("x", wirefmt.NewID(uint64(i%40), uint64(i))) {
 					firsts[i].Add(1)
 				}
 			}
@@ -75,9 +75,9 @@ func TestSeenIsConcurrent(t *testing.T) {
 func TestSeenIsBounded(t *testing.T) {
 	s := Seen{limit: testSenders}
 	for instance := range uint64(5 * testSenders) {
-		s.First("x", codec.NewID(instance, 1))
-		s.First("x", codec.NewID(0, instance)) // a constantly active sender
-		s.First(fmt.Sprint(instance), codec.NewID(instance, 1))
+		s.First("x", wirefmt.NewID(instance, 1))
+		s.First("x", wirefmt.NewID(0, instance)) // a constantly active sender
+		s.First(fmt.Sprint(instance), wirefmt.NewID(instance, 1))
 		if got := len(s.senders); got > testSenders {
 			t.Fatalf("got %d senders, want at most %d", got, testSenders)
 		}
@@ -85,11 +85,11 @@ func TestSeenIsBounded(t *testing.T) {
 	if n := len(s.gone); n > 2*testSenders {
 		t.Errorf("got %d names with evicted senders, want at most %d", n, 2*testSenders)
 	}
-	if s.First("x", codec.NewID(0, 5*testSenders-1)) {
+	if s.First("x", wirefmt.NewID(0, 5*testSenders-1)) {
 		t.Error("an active sender was forgotten because of the others")
 	}
 	for seq := range uint64(10 * seenLate) {
-		s.First("x", codec.NewID(math.MaxUint64, math.MaxUint64-seq*seenWindow))
+		s.First("x", wirefmt.NewID(math.MaxUint64, math.MaxUint64-seq*seenWindow))
 	}
 	if n := len(maps.Collect(s.late.All())); n < seenLate || n > 2*seenLate {
 		t.Errorf("got %d remembered late messages, want %d to %d", n, seenLate, 2*seenLate)
@@ -101,18 +101,18 @@ func TestRestartingSenderEvictsOnlyItsOwnInstances(t *testing.T) {
 		s := Seen{limit: testSenders}
 		s.Start(time.Now())
 		time.Sleep(time.Minute)
-		s.First("node1", codec.NewID(1, 1))
+		s.First("node1", wirefmt.NewID(1, 1))
 		for instance := range uint64(5 * testSenders) {
-			s.First("mallory", codec.NewID(instance, 1))
+			s.First("mallory", wirefmt.NewID(instance, 1))
 		}
-		if s.First("node1", codec.NewID(1, 1)) {
+		if s.First("node1", wirefmt.NewID(1, 1)) {
 			t.Error("node1 was forgotten")
 		}
 		for _, row := range []struct {
 			from string
 			want bool
 		}{{"node1", true}, {"node2", true}, {"mallory", false}} {
-			e := codec.Envelope{From: row.from, ID: codec.NewID(1, 2), Extras: codec.Extras{Resent: true, Age: time.Second}}
+			e := wirefmt.Envelope{From: row.from, ID: wirefmt.NewID(1, 2), Extras: wirefmt.Extras{Resent: true, Age: time.Second}}
 			if progress, _, _ := s.Begin(new(Run), &e); (progress == IsNew) != row.want {
 				t.Errorf("retry from %s: got progress %d, want new %v", row.from, progress, row.want)
 			}
@@ -126,9 +126,9 @@ func TestOneTimeSendersDoNotEvictActiveSender(t *testing.T) {
 		s.Start(time.Now())
 		for i := range uint64(5 * testSenders) {
 			time.Sleep(time.Second)
-			s.First(fmt.Sprint("once ", i), codec.NewID(i, 1))
-			s.First("busy", codec.NewID(1, PushSeq|i))
-			e := codec.Envelope{From: "busy", ID: codec.NewID(1, i), Extras: codec.Extras{Resent: true, Age: time.Second}}
+			s.First(fmt.Sprint("once ", i), wirefmt.NewID(i, 1))
+			s.First("busy", wirefmt.NewID(1, PushSeq|i))
+			e := wirefmt.Envelope{From: "busy", ID: wirefmt.NewID(1, i), Extras: wirefmt.Extras{Resent: true, Age: time.Second}}
 			if progress, _, _ := s.Begin(new(Run), &e); progress != IsNew {
 				t.Fatalf("call %d: got progress %d, want IsNew", i, progress)
 			}
@@ -141,12 +141,12 @@ func TestEverySuccessInTheWindowIsRememberedWithoutAnAnswerRecord(t *testing.T) 
 	for _, want := range []Progress{IsNew, IsAnswered} {
 		for seq := range uint64(seenWindow) {
 			var run Run
-			got, _, _ := s.Begin(&run, &codec.Envelope{From: "x", ID: codec.NewID(1, 5*ringSize+seq)})
+			got, _, _ := s.Begin(&run, &wirefmt.Envelope{From: "x", ID: wirefmt.NewID(1, 5*ringSize+seq)})
 			if got != want {
 				t.Fatalf("call %d: got progress %d, want %d", seq, got, want)
 			}
 			if got == IsNew {
-				s.Finish(&run, Answer{Status: codec.StatusOK}, false)
+				s.Finish(&run, Answer{Status: wirefmt.StatusOK}, false)
 			}
 		}
 	}
@@ -163,7 +163,7 @@ func TestRetryIsNewOnlyIfItsOriginalWouldBeRemembered(t *testing.T) {
 			s.Start(time.Now())
 			time.Sleep(uptime)
 			for age, want := range map[time.Duration]Progress{maxAge: IsNew, maxAge + time.Millisecond: IsForgotten} {
-				retry := &codec.Envelope{From: "x", ID: codec.NewID(uint64(age), 1), Extras: codec.Extras{Resent: true, Age: age}}
+				retry := &wirefmt.Envelope{From: "x", ID: wirefmt.NewID(uint64(age), 1), Extras: wirefmt.Extras{Resent: true, Age: age}}
 				if got, _, _ := s.Begin(new(Run), retry); got != want {
 					t.Errorf("age %v, reopened = %v: got progress %d, want %d", age, isReopened, got, want)
 				}
@@ -189,7 +189,7 @@ func TestFirstContactIsThatOfTheLatestInstance(t *testing.T) {
 		for _, instance := range []uint64{1, 2} {
 			want := Contact{instance, time.Now()}
 			for _, seq := range []uint64{1, 2, PushSeq} {
-				s.First("x", codec.NewID(instance, seq))
+				s.First("x", wirefmt.NewID(instance, seq))
 				time.Sleep(time.Second)
 			}
 			if got, ok := s.FirstContact("x"); !ok || got != want {
@@ -205,7 +205,7 @@ func BenchmarkSeen(b *testing.B) {
 	b.ReportAllocs()
 	for b.Loop() {
 		seq++
-		if !s.First("x", codec.NewID(1, seq)) {
+		if !s.First("x", wirefmt.NewID(1, seq)) {
 			b.Fatal("a new message was taken for a duplicate")
 		}
 	}

@@ -3,7 +3,7 @@ package once
 import (
 	"sync"
 
-	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 )
 
 // SentKeys records which instance may have received each outgoing idempotency key. No other instance could recognize
@@ -32,7 +32,7 @@ type KeyedCall struct {
 
 // Begin registers a call of env, whose To is a node or a group. owner is the owner key of a call to a group. Begin
 // returns nil if the key is new and the limit is reached. Otherwise, the caller must call Finish.
-func (x *SentKeys) Begin(env *codec.Envelope, owner string) *KeyedCall {
+func (x *SentKeys) Begin(env *wirefmt.Envelope, owner string) *KeyedCall {
 	ids := idsOf(env.To+"\x00"+owner, env.Kind, env.Topic, env.Extras.Key)
 	x.mu.Lock()
 	defer x.mu.Unlock()

@@ -114,7 +114,7 @@ func (a *attempt) connect(ctx context.Context) dialed {
 	l := a.link
 	p, n := l.pool, l.peer
 	p.Counters.Dials.Add(1)
-	toLeaf := p.leaves.IsLeaf(n.name)
+	toLeaf := p.Directory.IsLeaf(n.name)
 	p.mu.Lock()
 	l.toLeaf = toLeaf
 	early := !n.cautious
@@ -124,7 +124,7 @@ func (a *attempt) connect(ctx context.Context) dialed {
 		DirectFailed:         a.onDirectFailed,
 		IntermediariesFailed: a.onIntermediariesFailed,
 	}
-	if p.Paths == nil || options.DirectOnly {
+	if options.DirectOnly {
 		// No intermediary will be tried, so callers need not wait for one.
 		a.onIntermediariesFailed(nil)
 	}
@@ -189,7 +189,7 @@ func (a *attempt) reportDial(isOverdue bool) (final bool) {
 		return false
 	}
 	l := a.link
-	if err == nil && l.pool.leaves.IsLeaf(l.peer.name) {
+	if err == nil && l.pool.Directory.IsLeaf(l.peer.name) {
 		// A leaf cannot be dialed, so the timeout means that it did not connect back.
 		err = errNoCallBack
 	}

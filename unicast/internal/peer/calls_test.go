@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/internal/testutil/simnet"
 	"github.com/parley-mesh/parley/sp"
 )
@@ -70,7 +70,7 @@ func TestEveryCancellationIsSentOrCounted(t *testing.T) {
 		f.degrade(r.host, simnet.Fault{Latency: time.Millisecond}) // so that the queue fills while a batch is in flight
 		for range 2 {
 			for seq := range uint64(3 * maxCancels) {
-				f.pool.Cancel("a", codec.NewID(1, seq))
+				f.pool.Cancel("a", wirefmt.NewID(1, seq))
 			}
 			sleep(time.Second)
 		}

@@ -11,6 +11,7 @@ import (
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/net/culprit"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/unicast/internal/series"
 )
 
@@ -130,10 +131,10 @@ func (l *Link) toCarried(frames [][]byte) (pushes []carriedPush, size int) {
 	l.topics.mu.Unlock()
 	for _, frame := range frames {
 		push := carriedPush{frame: frame}
-		if index, _, ok := codec.ParseShort(frame); ok {
+		if index, _, ok := wirefmt.ParseShort(frame); ok {
 			// The index in a short frame is valid only on this connection.
 			push.topic = targets[index].Topic
-		} else if d, ok := codec.ParseDefinition(frame); ok {
+		} else if d, ok := wirefmt.ParseDefinition(frame); ok {
 			push.frame = d.Envelope
 		} else if _, ok := series.ParseStart(frame); ok {
 			// Drop the Start frame, because the next link sends its own.
@@ -174,10 +175,10 @@ func (l *Link) sendCarried() error {
 	var e Encoder
 	for c != nil && len(c.pushes) > 0 {
 		push := c.pushes[0]
-		_, body, short := codec.ParseShort(push.frame)
-		env := codec.Envelope{Kind: codec.KindPush, From: p.name, To: n.name, Topic: push.topic, Body: body}
+		_, body, short := wirefmt.ParseShort(push.frame)
+		env := wirefmt.Envelope{Kind: codec.KindPush, From: p.name, To: n.name, Topic: push.topic, Body: body}
 		if !short {
-			env, _ = codec.ParseEnvelope(push.frame, codec.MaxBody) // cannot fail, because this node encoded the frame
+			env, _ = wirefmt.ParseEnvelope(push.frame, wirefmt.MaxBody) // cannot fail, because this node encoded the frame
 		}
 		if err := l.Push(l.ctx, &env, &e); err != nil {
 			return err

@@ -21,8 +21,10 @@ import (
 	"github.com/parley-mesh/parley/internal/net/tcp"
 	"github.com/parley-mesh/parley/internal/net/underlay"
 	"github.com/parley-mesh/parley/internal/protocol"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/internal/testutil/simnet"
 	"github.com/parley-mesh/parley/sp"
+	"github.com/parley-mesh/parley/test/tools/fakenode"
 	"github.com/parley-mesh/parley/unicast/internal/series"
 )
 
@@ -48,10 +50,11 @@ func withPool(t *testing.T, test func(*fixture)) {
 	synctest.Test(t, func(t *testing.T) {
 		f := &fixture{T: t, network: simnet.New(1), directory: &fakeDirectory{nodes: make(map[string]listing)}}
 		f.router = &fakeRouter{sender: f.startHost(), relay: f.startHost()}
+		f.directory.router = f.router
 		var sequence atomic.Uint64
-		nextID := func() codec.ID { return codec.NewID(1, sequence.Add(1)) }
+		nextID := func() codec.ID { return wirefmt.NewID(1, sequence.Add(1)) }
 		f.pool = NewPool(Config{
-			Directory: f.directory, Router: f.router, SP: socketConfig(f.router.sender),
+			Directory: f.directory, SP: socketConfig(f.router.sender),
 			InFlight: testInFlight, MaxConnections: testConnections,
 			IdleTimeout: testIdleTimeout, Heartbeat: testHeartbeat, RestartWait: time.Minute,
 			NextID: nextID, NextPushID: nextID,
@@ -150,8 +153,8 @@ func (f *fixture) push(node string, size int, topics ...string) {
 	}
 }
 
-func newPush(node, topic string, size int) *codec.Envelope {
-	return &codec.Envelope{Kind: codec.KindPush, From: "sender", To: node, Topic: topic, Body: make([]byte, size)}
+func newPush(node, topic string, size int) *wirefmt.Envelope {
+	return &wirefmt.Envelope{Kind: codec.KindPush, From: "sender", To: node, Topic: topic, Body: make([]byte, size)}
 }
 
 func (f *fixture) wantPushes(r *receiver, topics ...string) {
@@ -206,8 +209,8 @@ func (f *fixture) start(name string) *receiver {
 }
 
 func (r *receiver) handleCall(_ context.Context, in sp.Inbound) []byte {
-	env, _ := codec.ParseEnvelope(in.Body, codec.MaxBody)
-	reply := codec.Reply{ID: env.ID, Status: codec.StatusOK}
+	env, _ := wirefmt.ParseEnvelope(in.Body, wirefmt.MaxBody)
+	reply := wirefmt.Reply{ID: env.ID, Status: wirefmt.StatusOK}
 	switch env.Topic {
 	case protocol.TopicHello:
 		r.hellos.add(string(env.Body))
@@ -224,14 +227,14 @@ func (r *receiver) handleCall(_ context.Context, in sp.Inbound) []byte {
 func (r *receiver) handlePush(_ context.Context, in sp.Inbound) {
 	if start, ok := series.ParseStart(in.Body); ok {
 		r.starts.add(start)
-	} else if index, _, ok := codec.ParseShort(in.Body); ok {
+	} else if index, _, ok := wirefmt.ParseShort(in.Body); ok {
 		topic, _ := r.topics.Load(index)
 		r.pushes.add(topic.(string))
-	} else if definition, ok := codec.ParseDefinition(in.Body); ok {
-		env, _ := codec.ParseEnvelope(definition.Envelope, codec.MaxBody)
+	} else if definition, ok := wirefmt.ParseDefinition(in.Body); ok {
+		env, _ := wirefmt.ParseEnvelope(definition.Envelope, wirefmt.MaxBody)
 		r.topics.Store(definition.Index, env.Topic)
 		r.pushes.add(env.Topic)
-	} else if env, _ := codec.ParseEnvelope(in.Body, codec.MaxBody); env.Kind == codec.KindPush {
+	} else if env, _ := wirefmt.ParseEnvelope(in.Body, wirefmt.MaxBody); env.Kind == codec.KindPush {
 		r.pushes.add(env.Topic)
 	}
 }
@@ -256,6 +259,10 @@ func (failedError) Error() string    { return "the node is listed as failed" }
 func (failedError) NodeFailed() bool { return true }
 
 type fakeDirectory struct {
+	fakenode.Base
+	router *fakeRouter
+	fleet  atomic.Pointer[fleetOf10000] // nil outside of a large fleet
+
 	generation atomic.Uint64
 	changed    await.Notifier
 	mu         sync.Mutex
@@ -278,8 +285,21 @@ func (d *fakeDirectory) snapshot() map[string]listing {
 	return maps.Clone(d.nodes)
 }
 
-func (d *fakeDirectory) Name() string                  { return "sender" }
-func (d *fakeDirectory) Generation(any) *atomic.Uint64 { return &d.generation }
+func (d *fakeDirectory) Name() string                { return "sender" }
+func (d *fakeDirectory) Generation() *atomic.Uint64  { return &d.generation }
+func (d *fakeDirectory) Router() underlay.NodeRouter { return d.router }
+
+func (d *fakeDirectory) RedialWindow() time.Duration {
+	if fleet := d.fleet.Load(); fleet != nil {
+		return fleet.RedialWindow()
+	}
+	return 0
+}
+
+func (d *fakeDirectory) CheckUplink() bool {
+	fleet := d.fleet.Load()
+	return fleet != nil && fleet.CheckUplink()
+}
 
 func (d *fakeDirectory) Lookup(node, service string) (codec.Endpoint, error) {
 	l, ok := d.snapshot()[node]
@@ -314,7 +334,7 @@ var errNoDirectPath = errors.New("there is no direct path")
 
 // fakeRouter dials from the sender's host or, for a relayed connection, from the relay's host.
 type fakeRouter struct {
-	underlay.Paths
+	underlay.NodeRouter
 	sender, relay *simnet.Process
 	needsRelay    atomic.Bool
 	isOverloaded  atomic.Bool // dials fail with ErrOverloaded

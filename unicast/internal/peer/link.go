@@ -309,7 +309,7 @@ func (l *Link) replace(grace time.Duration) {
 // redial while the leaf's homes are unavailable.
 func (l *Link) isKeptForStreams() bool {
 	p, node := l.pool, l.peer.name
-	return l.kind == Calls && l.Route.Via == "" && p.leaves.IsLeaf(node) && p.HasStreams(node)
+	return l.kind == Calls && l.Route.Via == "" && p.Directory.IsLeaf(node) && p.HasStreams(node)
 }
 
 func (l *Link) retireIfIdle() {

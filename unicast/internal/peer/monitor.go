@@ -13,7 +13,6 @@ import (
 	"github.com/parley-mesh/parley/internal/net/sockerr"
 	"github.com/parley-mesh/parley/internal/net/tcp"
 	"github.com/parley-mesh/parley/internal/net/underlay"
-	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/sp"
 )
 
@@ -229,7 +228,7 @@ func (m *monitor) pingOnNewConnection(ctx context.Context, silent *Link) pingRes
 	defer cancel()
 	d := m.handshake(ctx, handshake{kind: Calls, node: node, ep: ep, options: taken.dialOptions()})
 	isOverloaded := errors.Is(d.err, tcp.ErrOverloaded)
-	if isOverloaded && wiring.IsLeafOfLargeFleet(m.fleet) {
+	if isOverloaded && m.Directory.RedialWindow() > 0 {
 		return pingOverloaded
 	}
 	if err := d.err; err != nil {
@@ -340,8 +339,8 @@ func (l *Link) Suspect(silence time.Duration) {
 // node is one of many leaves and the peer's host is still acknowledging data. If the peer is frozen, the homes report
 // its failure.
 func (l *Link) timeForSlowPeer() time.Duration {
-	window := l.pool.fleet.RedialWindow()
-	if window == 0 || l.Spliced || l.pool.leaves.IsLeaf(l.peer.name) {
+	window := l.pool.Directory.RedialWindow()
+	if window == 0 || l.Spliced || l.pool.Directory.IsLeaf(l.peer.name) {
 		return 0
 	}
 	if progress := l.Progress(); progress.Acknowledged == 0 || progress.Pending > 0 && friend.Of(l.Conn).Retransmissions() > 0 {
@@ -363,7 +362,7 @@ func (l *Link) Responds(ctx context.Context, timeout time.Duration) bool {
 // maySkipCheck reports whether a liveness check can be skipped. With many leaves, pings on idle links would cost a
 // central receiver more than the messages do. A leaf then pings only once per two RedialWindows.
 func (m *monitor) maySkipCheck() bool {
-	if time.Since(m.lastHeard()) >= 2*m.fleet.RedialWindow() || m.HasStreams(m.peer.name) {
+	if time.Since(m.lastHeard()) >= 2*m.Directory.RedialWindow() || m.HasStreams(m.peer.name) {
 		return false
 	}
 	m.mu.RLock()

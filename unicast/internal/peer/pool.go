@@ -16,23 +16,29 @@ import (
 	"github.com/parley-mesh/parley/internal/limit/lru"
 	"github.com/parley-mesh/parley/internal/limit/ratelog"
 	"github.com/parley-mesh/parley/internal/net/underlay"
-	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/sp"
 )
 
+// Directory is what a Pool uses of its node. Package cluster documents the methods.
 type Directory interface {
+	await.ServiceFetcher
+
 	Name() string
+	Router() underlay.NodeRouter
 	Lookup(node, service string) (codec.Endpoint, error)
 	Providers(ctx context.Context, service string) iter.Seq[map[string]codec.Endpoint]
+	Generation() *atomic.Uint64
+	IsLeaf(name string) bool
+	RedialWindow() time.Duration
+	CheckUplink() bool
 }
 
 // Config configures a Pool. See unicast.Config for the limits and timeouts.
 type Config struct {
 	Directory Directory
 	SP        sp.Config
-	Router    underlay.Router // if nil, endpoints are dialed at their advertised ports
-	NoRelays  bool            // do not use relays, even if the node does
-	FitWindow bool            // InFlight is only the minimum number of slots
+	NoRelays  bool // do not use relays, even if the node does
+	FitWindow bool // InFlight is only the minimum number of slots
 
 	MaxMessage, InFlight, MaxConnections int
 	IdleTimeout, Heartbeat, RestartWait  time.Duration
@@ -47,13 +53,10 @@ type Config struct {
 type Pool struct {
 	Config
 	Counters Counters
-	Paths    underlay.Paths // the Router as a cluster's dialer, or nil if it is not one
+	Paths    underlay.NodeRouter
 
 	name       string
-	generation *atomic.Uint64 // the Directory's change counter; if nil, targets are not cached
-	leaves     wiring.LeafChecker
-	fetcher    wiring.ServiceFetcher
-	fleet      wiring.FleetSizer
+	generation *atomic.Uint64 // the Directory's change counter
 	seed       maphash.Seed
 	targets    [1024]atomic.Pointer[Target]
 	epoch      atomic.Uint64 // logical clock for Link.used
@@ -83,14 +86,9 @@ const maxPendingLines = 16
 // NewPool returns a Pool without connections. The caller must run Follow for both Calls and Pushes.
 func NewPool(cfg Config) *Pool {
 	p := &Pool{
-		Config: cfg, Paths: underlay.PathsOf(cfg.Router), name: cfg.Directory.Name(), seed: maphash.MakeSeed(),
+		Config: cfg, Paths: cfg.Directory.Router(), name: cfg.Directory.Name(), seed: maphash.MakeSeed(),
 		log: ratelog.New(cfg.SP.Logger), logSlots: make(chan struct{}, maxPendingLines),
-		peers: make(map[string]*peer),
-
-		generation: wiring.GenerationOf(cfg.Directory),
-		leaves:     wiring.LeafCheckerOf(cfg.Directory),
-		fleet:      wiring.FleetSizerOf(cfg.Directory),
-		fetcher:    wiring.ServiceFetcherOf(cfg.Directory),
+		peers: make(map[string]*peer), generation: cfg.Directory.Generation(),
 	}
 	p.ctx, p.cancel = context.WithCancel(context.Background())
 	return p
@@ -126,7 +124,7 @@ func (p *Pool) Connect(ctx context.Context, kind Kind, node string, policy WaitP
 		return l, nil
 	}
 	for sure := false; ; sure = true {
-		ep, err := await.Fetched(ctx, p.fetcher, node, func() (codec.Endpoint, error) { return p.Directory.Lookup(node, kind.service()) })
+		ep, err := await.Fetched(ctx, p.Directory, node, func() (codec.Endpoint, error) { return p.Directory.Lookup(node, kind.service()) })
 		if err != nil {
 			return nil, &Failure{"", err}
 		}

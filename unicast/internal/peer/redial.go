@@ -61,10 +61,10 @@ func (l *Link) scheduleLocked() *schedule {
 // maxRedialDelay returns the longest delay between dials. It exceeds redialMax only when this node is one of many
 // leaves and dials a member. Dials to a leaf need no extra delay, because its homes limit them.
 func (l *Link) maxRedialDelay() time.Duration {
-	if l.pool.leaves.IsLeaf(l.peer.name) {
+	if l.pool.Directory.IsLeaf(l.peer.name) {
 		return redialMax
 	}
-	return max(redialMax, min(windowsPerDelay*l.pool.fleet.RedialWindow(), maxFleetDelay))
+	return max(redialMax, min(windowsPerDelay*l.pool.Directory.RedialWindow(), maxFleetDelay))
 }
 
 // suggestsOverload reports whether a failed or overdue attempt points to an overloaded peer rather than to this node's
@@ -78,7 +78,7 @@ func (a *attempt) suggestsOverload(err error) bool {
 	all, isConnected := errors.Join(err, a.directErr, a.intermediaryErr), a.stage == connected
 	a.mu.Unlock()
 	isReported := errors.Is(all, tcp.ErrOverloaded) || errors.Is(all, underlay.ErrNoRoute) || errors.Is(all, underlay.ErrRelayFull)
-	return isReported || isConnected || a.link.maxRedialDelay() > redialMax && a.link.pool.fleet.CheckUplink()
+	return isReported || isConnected || a.link.maxRedialDelay() > redialMax && a.link.pool.Directory.CheckUplink()
 }
 
 // postpone schedules the next dial after a failed or overdue attempt.

@@ -47,7 +47,7 @@ func (f *fixture) startBusy(name string) (serve func()) {
 
 func TestFleetBackoffOutlivesCalls(t *testing.T) {
 	withPool(t, func(f *fixture) {
-		f.pool.fleet = fleetOf10000{}
+		f.directory.fleet.Store(&fleetOf10000{})
 		serve := f.startBusy("a")
 		if dials := f.retryFor(2*time.Minute, "a"); dials < 5 || dials > 12 {
 			f.Errorf("%d dials in two minutes, want about 8", dials)
@@ -59,7 +59,7 @@ func TestFleetBackoffOutlivesCalls(t *testing.T) {
 
 func TestFleetBackoffContinuesWhenThePeerDropsConnections(t *testing.T) {
 	withPool(t, func(f *fixture) {
-		f.pool.fleet = fleetOf10000{}
+		f.directory.fleet.Store(&fleetOf10000{})
 		f.startBusy("a")
 		f.retryFor(time.Second, "a")
 		f.partition(f.router.sender)
@@ -75,7 +75,7 @@ func TestSilenceStartsTheFleetBackoff(t *testing.T) {
 			withPool(t, func(f *fixture) {
 				var isCutOff atomic.Bool
 				isCutOff.Store(isRelayAnswering)
-				f.pool.fleet = fleetOf10000{&isCutOff}
+				f.directory.fleet.Store(&fleetOf10000{&isCutOff})
 				f.router.hasNoRoute.Store(isRelayAnswering)
 				f.partition(f.start("a").host)
 				if dials := f.retryFor(2*time.Minute, "a"); dials > 12 {
@@ -88,7 +88,7 @@ func TestSilenceStartsTheFleetBackoff(t *testing.T) {
 
 func TestFleetBackoffLetsASlowDialFinish(t *testing.T) {
 	withPool(t, func(f *fixture) {
-		f.pool.fleet = fleetOf10000{}
+		f.directory.fleet.Store(&fleetOf10000{})
 		f.pool.NoRelays = true
 		f.degrade(f.start("a").host, simnet.Fault{Latency: 1200 * time.Millisecond})
 		f.wantErr("connect", f.connectErr("a", UntilOpen, 10*time.Second), nil)
@@ -108,7 +108,7 @@ func TestSmallClusterKeepsRedialing(t *testing.T) {
 func TestLostUplinkCausesNoLastingFleetBackoff(t *testing.T) {
 	withPool(t, func(f *fixture) {
 		var isCutOff atomic.Bool
-		f.pool.fleet = fleetOf10000{&isCutOff}
+		f.directory.fleet.Store(&fleetOf10000{&isCutOff})
 		repair := f.partition(f.start("a").host)
 		time.AfterFunc(3*time.Second, func() { isCutOff.Store(true) }) // the first failure precedes the missed heartbeat
 		f.retryFor(2*time.Minute, "a")
@@ -131,7 +131,7 @@ func TestFleetBackoffEndsEarly(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			withPool(t, func(f *fixture) {
-				f.pool.fleet = fleetOf10000{}
+				f.directory.fleet.Store(&fleetOf10000{})
 				serve := f.startBusy("a")
 				for range 100 {
 					if time.Until(f.scheduleOf("a").next) < 20*time.Second {
@@ -163,7 +163,7 @@ func (f *fixture) scheduleOf(node string) schedule {
 
 func TestOverloadIsRarelyAReasonToTryRelays(t *testing.T) {
 	withPool(t, func(f *fixture) {
-		f.pool.fleet = fleetOf10000{}
+		f.directory.fleet.Store(&fleetOf10000{})
 		f.start("a")
 		l := f.connect(Calls, "a")
 		defer l.Release()
@@ -180,7 +180,7 @@ func TestOverloadIsRarelyAReasonToTryRelays(t *testing.T) {
 
 func TestIdleLinkInAFleetIsRarelyChecked(t *testing.T) {
 	withPool(t, func(f *fixture) {
-		f.pool.fleet = fleetOf10000{}
+		f.directory.fleet.Store(&fleetOf10000{})
 		r := f.start("a")
 		f.connect(Calls, "a").Release()
 		sleep(40 * time.Second)
@@ -196,7 +196,7 @@ func TestIdleLinkInAFleetIsRarelyChecked(t *testing.T) {
 
 func TestOverloadedPeerIsNotUnresponsive(t *testing.T) {
 	withPool(t, func(f *fixture) {
-		f.pool.fleet = fleetOf10000{}
+		f.directory.fleet.Store(&fleetOf10000{})
 		f.start("a")
 		l := f.connect(Calls, "a")
 		f.router.isOverloaded.Store(true)
@@ -208,7 +208,7 @@ func TestOverloadedPeerIsNotUnresponsive(t *testing.T) {
 
 func TestShutdownKeepsBackoffShortForOverloadedPeer(t *testing.T) {
 	withPool(t, func(f *fixture) {
-		f.pool.fleet = fleetOf10000{}
+		f.directory.fleet.Store(&fleetOf10000{})
 		f.start("a")
 		l := f.connect(Calls, "a")
 		defer l.Release()
@@ -224,7 +224,7 @@ func TestShutdownKeepsBackoffShortForOverloadedPeer(t *testing.T) {
 
 func TestStalledMemberOfAFleetKeepsItsLink(t *testing.T) {
 	withPool(t, func(f *fixture) {
-		f.pool.fleet = fleetOf10000{}
+		f.directory.fleet.Store(&fleetOf10000{})
 		r := f.start("a")
 		l := f.connect(Calls, "a")
 		r.host.Stall(15 * time.Second)
@@ -235,7 +235,7 @@ func TestStalledMemberOfAFleetKeepsItsLink(t *testing.T) {
 			f.Fatalf("a short stall has replaced the link: %v", l.Err())
 		}
 		r.host.Stall(time.Minute)
-		sleep(2*f.pool.fleet.RedialWindow() + 4*testHeartbeat)
+		sleep(2*f.directory.RedialWindow() + 4*testHeartbeat)
 		f.wantErr("after a long stall", l.Err(), errUnresponsive)
 		sleep(time.Minute)
 	})
@@ -243,7 +243,7 @@ func TestStalledMemberOfAFleetKeepsItsLink(t *testing.T) {
 
 func TestOnlyLostDataRetiresLinkToStalledMember(t *testing.T) {
 	withPool(t, func(f *fixture) {
-		f.pool.fleet = fleetOf10000{}
+		f.directory.fleet.Store(&fleetOf10000{})
 		r := f.start("a")
 		f.degrade(r.host, simnet.Fault{Latency: 20 * time.Millisecond})
 		l := f.connect(Calls, "a")

@@ -29,7 +29,7 @@ func (l *Link) awaitDirectPath() {
 	backoff, begun := await.Backoff{Min: redialMin, Max: l.maxRedialDelay()}, time.Now()
 	// Between a leaf and a member, probe only links that are in use. If many leaves are relayed because a member is
 	// slow to accept connections, their probes would keep it slow.
-	needsUse := p.leaves.IsLeaf(l.peer.name) != p.leaves.IsLeaf(p.name)
+	needsUse := p.Directory.IsLeaf(l.peer.name) != p.Directory.IsLeaf(p.name)
 	uses, epoch := 0, p.epoch.Add(1)
 	for await.Sleep(l.ctx, backoff.Next()-time.Since(begun)) {
 		begun = time.Now()
@@ -56,7 +56,7 @@ func (l *Link) awaitDirectPath() {
 func (l *Link) probeDirectPath() (path, error) {
 	p, node := l.pool, l.peer.name
 	limit := p.TimeFor(node, dialTrips, DialTimeout)
-	if p.leaves.IsLeaf(node) {
+	if p.Directory.IsLeaf(node) {
 		limit = max(limit, leafDialTimeout)
 	}
 	ctx, cancel := context.WithCancel(l.ctx)

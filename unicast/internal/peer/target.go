@@ -5,7 +5,7 @@ import (
 	"math"
 	"sync/atomic"
 
-	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/sp"
 )
 
@@ -86,7 +86,7 @@ func (l *Link) touch() {
 
 // targetForLocked returns the target for the topic of env, creating it if necessary. It returns nil if l already has
 // 256 other targets. l.topics.mu is held.
-func (l *Link) targetForLocked(env *codec.Envelope) *Target {
+func (l *Link) targetForLocked(env *wirefmt.Envelope) *Target {
 	s := &l.topics
 	t := s.byTopic[env.Topic]
 	if t != nil || len(s.byIndex) > math.MaxUint8 {
@@ -121,18 +121,13 @@ func (p *Pool) Enter(kind Kind, node string) *Link {
 
 // validate reports whether the Directory lists the endpoint of t, and caches t if so.
 func (p *Pool) validate(t *Target) bool {
-	var generation uint64
-	if p.generation != nil {
-		generation = p.generation.Load() // must precede the lookup, so that a concurrent change invalidates t
-	}
+	generation := p.generation.Load() // must precede the lookup, so that a concurrent change invalidates t
 	if ep, err := p.Directory.Lookup(t.Node, t.kind.service()); err != nil || ep != t.Link.Endpoint {
 		return false
 	}
-	if p.generation != nil {
-		t.generation.Store(generation)
-		p.quickCell(t.kind, t.Node, t.Topic).Store(t)
-		p.hashedCell(t.kind, t.Node, t.Topic).Store(t)
-	}
+	t.generation.Store(generation)
+	p.quickCell(t.kind, t.Node, t.Topic).Store(t)
+	p.hashedCell(t.kind, t.Node, t.Topic).Store(t)
 	return true
 }
 

@@ -1,5 +1,5 @@
 // Package series implements the wire formats with which two nodes count the pushes from one to the other; see
-// codec.Version.
+// wirefmt.Version.
 //
 // A series is the sequence of pushes from one instance to another, numbered from 0 in the order in which they are
 // written. A push does not carry its number. The receiver derives the number from the push's position on its

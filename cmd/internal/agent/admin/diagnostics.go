@@ -7,7 +7,7 @@ import (
 	"github.com/parley-mesh/parley/internal/control/agentconn"
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/monitor/backlog"
-	"github.com/parley-mesh/parley/status"
+	"github.com/parley-mesh/parley/internal/monitor/status"
 )
 
 // Cluster is the set of calls that both a Client and a temporary node support.

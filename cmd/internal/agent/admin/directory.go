@@ -14,6 +14,7 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/auth/access"
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/control/agentconn"
 	"github.com/parley-mesh/parley/internal/control/api"
@@ -34,10 +35,11 @@ const (
 // A Directory survives a restart of the agent and then advertises its services again. It keeps the known providers
 // during the outage, and for ten more seconds while the new instance rejoins.
 type Directory struct {
+	access.HostField
+
 	client   *Client
 	name     string
 	bindHost string
-	binding  underlay.Binding
 	identity *identity.Identity // the agent's identity, or nil
 	session  string
 	report   func(string)
@@ -54,6 +56,8 @@ type Directory struct {
 	overdue map[string][]string // the nodes that Overdue reports, by service
 	outage  bool                // an outage has been reported, and the recovery has not
 }
+
+var _ wiring.FailedNode = (*api.Fault)(nil) // package sp detects this in the errors of a Directory
 
 type offering struct {
 	cancel context.CancelFunc
@@ -74,7 +78,6 @@ func OpenDirectory(ctx context.Context, c *Client, report func(string)) (*Direct
 		return nil, api.NewFault(api.CodeForbidden, "", text, nil)
 	}
 	d := &Directory{client: c, name: info.Name, bindHost: info.BindHost, session: rand.Text(), report: report, rejoin: rejoinGrace, offers: make(map[string]*offering)}
-	d.binding = bindingOf(info)
 	d.overdue = make(map[string][]string)
 	if info.Identity != nil {
 		if err := d.loadIdentity(ctx, info.Identity.Dir); err != nil {
@@ -85,10 +88,9 @@ func OpenDirectory(ctx context.Context, c *Client, report func(string)) (*Direct
 	if d.identity != nil {
 		d.keepIdentity()
 	}
+	*access.HostOf(d) = access.Host{Name: d.name, Identity: d.identity, Binding: bindingOf(info), Router: router{d}, Overdue: d.Overdue}
 	return d, nil
 }
-
-func (d *Directory) Identity() *identity.Identity { return d.identity }
 
 // Close withdraws all services and stops all Providers iterations. It always returns nil, and may be called more than
 // once.
@@ -105,11 +107,7 @@ func (d *Directory) Name() string { return d.name }
 // BindHost is the IP address, or wildcard, that services of the agent's node listen on.
 func (d *Directory) BindHost() string { return d.bindHost }
 
-var _ wiring.Bound = (*Directory)(nil)
-
-// Binding gives this process's SP names the source address and the protection of the agent's own sockets.
-func (d *Directory) Binding() underlay.Binding { return d.binding }
-
+// bindingOf gives this process's SP names the source address and the protection of the agent's own sockets.
 func bindingOf(agent api.Info) (b underlay.Binding) {
 	b.Addr, _ = netip.ParseAddr(agent.BindHost)
 	b.Private = agent.Identity == nil && !agent.Insecure && localuser.Supported

@@ -15,6 +15,7 @@ import (
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/auth/access"
 	"github.com/parley-mesh/parley/internal/auth/charter"
+	"github.com/parley-mesh/parley/internal/auth/pki"
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/control/socket"
 	"github.com/parley-mesh/parley/internal/control/socket/sockettest"
@@ -55,13 +56,13 @@ func (f feeding) IdentityFeed(ctx context.Context) iter.Seq2[api.IdentityFeed, e
 	}
 }
 
-func newCertified(t *testing.T) (certified, *identity.Authority) {
-	authority, err := identity.NewAuthority("test", identity.AuthorityConfig{})
+func newCertified(t *testing.T) (certified, *pki.Authority) {
+	authority, err := pki.NewAuthority("test", pki.AuthorityConfig{})
 	if err != nil {
 		t.Fatal(err)
 	}
 	c := certified{newRegistry(), filepath.Join(t.TempDir(), "self")}
-	if _, err := authority.Issue(c.dir, "self", identity.Leaf{}); err != nil {
+	if _, err := authority.Issue(c.dir, "self", pki.Leaf{}); err != nil {
 		t.Fatal(err)
 	}
 	return c, authority
@@ -93,13 +94,13 @@ func TestDirectoryGetsRevocationsFromItsAgent(t *testing.T) {
 	}
 
 	go func() { <-agent.calls <- api.IdentityFeed{Revoked: lists[0]} }()
-	id := directoryOf(t, agent).Identity()
-	if !friend.Of(new(identity.Identity)).HasPublished(friend.Of(id).Published(), lists[0]) {
+	id := access.HostOf(directoryOf(t, agent)).Identity
+	if !pki.HasPublished(friend.Of(id).Published(), lists[0]) {
 		t.Error("the Directory opened without the revocation list")
 	}
 	<-agent.calls <- api.IdentityFeed{Revoked: lists[1]}
 	testwait.For(t, "a change arrives", func() bool {
-		return friend.Of(new(identity.Identity)).HasPublished(friend.Of(id).Published(), lists[1])
+		return pki.HasPublished(friend.Of(id).Published(), lists[1])
 	})
 
 	g := access.GateOf(id)
@@ -110,7 +111,7 @@ func TestDirectoryGetsRevocationsFromItsAgent(t *testing.T) {
 	}
 	again <- api.IdentityFeed{Revoked: lists[2]}
 	testwait.For(t, "the gate opens", g.IsOpen)
-	if !friend.Of(new(identity.Identity)).HasPublished(friend.Of(id).Published(), lists[2]) {
+	if !pki.HasPublished(friend.Of(id).Published(), lists[2]) {
 		t.Error("the gate opened without the latest revocation list")
 	}
 }
@@ -119,7 +120,7 @@ func TestDirectoryGetsTheCharterFromItsAgent(t *testing.T) {
 	t.Parallel()
 	c, authority := newCertified(t)
 	agent := feeding{c, make(chan chan api.IdentityFeed, 8)}
-	editor := charter.NewEditor(friend.Of(authority).Signer())
+	editor := charter.NewEditor(authority.Signer())
 	revoking := func(name string) api.IdentityFeed {
 		if err := editor.Revoke(name); err != nil {
 			t.Fatal(err)
@@ -132,7 +133,7 @@ func TestDirectoryGetsTheCharterFromItsAgent(t *testing.T) {
 
 	first := revoking("a")
 	go func() { <-agent.calls <- first }()
-	id := directoryOf(t, agent).Identity()
+	id := access.HostOf(directoryOf(t, agent)).Identity
 	if !friend.Of(id).Charter.State().Exists() {
 		t.Error("the Directory opened without the charter")
 	}

@@ -15,10 +15,6 @@ import (
 	"github.com/parley-mesh/parley/internal/net/underlay"
 )
 
-// Router returns a router that connects this process's sockets, in both directions, with leaves and with nodes that
-// have only one open port. The agent dials and accepts those connections, and passes them to this process.
-func (d *Directory) Router() underlay.Router { return router{d} }
-
 type router struct{ d *Directory }
 
 // Dial returns underlay.ErrDirect if the caller should dial directly, including when the agent is unreachable.

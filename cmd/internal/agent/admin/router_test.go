@@ -14,6 +14,7 @@ import (
 
 	"github.com/parley-mesh/parley/cmd/internal/agent/admin"
 	"github.com/parley-mesh/parley/cmd/internal/agent/server"
+	"github.com/parley-mesh/parley/internal/auth/access"
 	"github.com/parley-mesh/parley/internal/control/socket"
 	"github.com/parley-mesh/parley/internal/control/socket/sockettest"
 	"github.com/parley-mesh/parley/internal/net/underlay"
@@ -109,7 +110,7 @@ func exchange(t *testing.T, near net.Conn, far net.Listener) (seenAs net.Addr) {
 
 func dialThrough(t *testing.T, d *admin.Directory, node string) net.Conn {
 	t.Helper()
-	conn, err := d.Router().Dial(t.Context(), node, "shout/rep", "192.0.2.1:1")
+	conn, err := access.HostOf(d).Router.Dial(t.Context(), node, "shout/rep", "192.0.2.1:1")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -220,7 +221,7 @@ func TestDialsThatTheAgentDoesNotMake(t *testing.T) {
 	_, stop := startRouting(t, path)
 	d, _ := openDirectory(t, path)
 	dial := func(node string) error {
-		_, err := d.Router().Dial(t.Context(), node, "shout/rep", "192.0.2.1:1")
+		_, err := access.HostOf(d).Router.Dial(t.Context(), node, "shout/rep", "192.0.2.1:1")
 		return err
 	}
 	if err := dial("asleep"); err == nil || !strings.Contains(err.Error(), "no home of asleep answers") {
@@ -240,7 +241,7 @@ func TestSharedListenerGetsConnectionsAcrossRestarts(t *testing.T) {
 	path := filepath.Join(sockettest.ShortDir(t), "a.sock")
 	r, stop := startRouting(t, path)
 	d, _ := openDirectory(t, path)
-	ln := d.Router().Share(listen(t, "tcp", "127.0.0.1:0"))
+	ln := access.HostOf(d).Router.Share(listen(t, "tcp", "127.0.0.1:0"))
 	defer ln.Close()
 	connectVia := func(entry net.Listener) {
 		t.Helper()
@@ -270,7 +271,7 @@ func TestOnlyOffersOfSharedListenersAreShared(t *testing.T) {
 	path := filepath.Join(sockettest.ShortDir(t), "a.sock")
 	r, _ := startRouting(t, path)
 	d, _ := openDirectory(t, path)
-	ln := d.Router().Share(listen(t, "tcp", "127.0.0.1:0"))
+	ln := access.HostOf(d).Router.Share(listen(t, "tcp", "127.0.0.1:0"))
 	defer ln.Close()
 	_, port, _ := net.SplitHostPort(ln.Addr().String())
 	if err := errors.Join(d.Advertise("own/rep", ":"+port), d.Advertise("foreign/rep", "tcp://0.0.0.0:1")); err != nil {

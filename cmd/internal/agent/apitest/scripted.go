@@ -17,8 +17,8 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/transfer/tunnel"
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/monitor/backlog"
+	"github.com/parley-mesh/parley/internal/monitor/status"
 	"github.com/parley-mesh/parley/internal/net/underlay"
-	"github.com/parley-mesh/parley/status"
 )
 
 // Scripted is a fake Agent that returns the values in its fields and records its latest call.

@@ -7,11 +7,11 @@ import (
 	"iter"
 
 	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/monitor/meter"
 	"github.com/parley-mesh/parley/internal/net/flush"
 	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/outbox"
-	"github.com/parley-mesh/parley/status"
 )
 
 func (h *Hub) attach(opts api.ListenOptions) (*listener, error) {
@@ -293,7 +293,7 @@ func (h *Hub) Size() int {
 	return len(h.index.byID) - len(h.index.ended)
 }
 
-func (h *Hub) Limits() []status.Limit {
+func (h *Hub) Limits() []meter.Limit {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	var fullest int
@@ -303,7 +303,7 @@ func (h *Hub) Limits() []status.Limit {
 			fullest = max(fullest, l.bytes)
 		}
 	}
-	return []status.Limit{
+	return []meter.Limit{
 		{Name: "listener_queue_bytes", Unit: "bytes", Used: int64(fullest), Max: queueBytes},
 		{Name: "all_listener_queues_bytes", Unit: "bytes", Used: int64(h.copyMemory.Held()), Max: copiesBytes},
 	}

@@ -8,6 +8,7 @@ import (
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/protocol/valid"
 	"github.com/parley-mesh/parley/internal/text/display"
 	"github.com/parley-mesh/parley/unicast"
 )
@@ -128,7 +129,7 @@ func (h *Hub) GroupLoad(group string) (slots, running int, lines []*unicast.Slot
 // enterLocked joins all the groups, or none.
 func (h *Hub) enterLocked(groups []string) error {
 	for i, group := range groups {
-		err := codec.ValidGroup(group)
+		err := valid.Group(group)
 		if err == nil {
 			err = h.member.Enter(group)
 		}

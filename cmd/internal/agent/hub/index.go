@@ -7,8 +7,8 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/messaging/pattern"
+	"github.com/parley-mesh/parley/internal/protocol/valid"
 )
 
 // listenerIndex finds the listeners for a message, at a cost that does not grow with the number of unrelated
@@ -68,7 +68,7 @@ func (r *listenerIndex) remove(l *listener) {
 func indexable(patterns []string) iter.Seq[string] {
 	return func(yield func(string) bool) {
 		for _, p := range slices.Compact(slices.Sorted(slices.Values(patterns))) {
-			if head, _, _ := strings.Cut(p, "*"); len(head) <= codec.MaxTopic && !yield(p) {
+			if head, _, _ := strings.Cut(p, "*"); len(head) <= valid.MaxTopic && !yield(p) {
 				return
 			}
 		}

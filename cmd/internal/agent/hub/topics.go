@@ -4,8 +4,8 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/internal/protocol/wiretext"
 	"github.com/parley-mesh/parley/internal/text/display"
 	"github.com/parley-mesh/parley/internal/text/suggest"
@@ -214,4 +214,4 @@ func (e *NoListenerError) Aside() string {
 func (e *NoListenerError) Unwrap() error { return unicast.ErrNoListener }
 
 // ReplyStatus makes the rejection of a reliable broadcast NOT DELIVERED.
-func (e *NoListenerError) ReplyStatus() codec.Status { return codec.StatusNoHandler }
+func (e *NoListenerError) ReplyStatus() wirefmt.Status { return wirefmt.StatusNoHandler }

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cluster"
-	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/internal/protocol/valid"
 	"github.com/parley-mesh/parley/internal/text/humantime"
 )
 
@@ -21,7 +21,7 @@ type Spec struct {
 
 func ParseSpec(text string) (Spec, error) {
 	name, option, hasOption := strings.Cut(text, ":")
-	if codec.ValidService(name) != nil {
+	if valid.Service(name) != nil {
 		return Spec{}, fmt.Errorf("%.80q is not a valid map name; use 1 to 63 letters, digits and . _ - /, beginning with a letter or digit, and put any option after a colon", name)
 	}
 	s := Spec{Name: name,

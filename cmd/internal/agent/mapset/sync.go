@@ -24,7 +24,7 @@ func (m *Map) AwaitSync(ctx context.Context) (api.MapState, error) {
 // reported returns the state to show to clients. A leaf without a home is shown as behind, because it may have missed
 // changes even though it is not waiting for any.
 func (m *Map) reported(state api.MapState) api.MapState {
-	if state.Warning != "" || !wiring.LeafTrackerOf(m.set.node).IsCutOff() {
+	if state.Warning != "" || !friend.Of(m.set.node).IsCutOff() {
 		return state
 	}
 	return api.MapState{Sync: api.SyncBehind, Warning: "this node's copy of the map " + m.spec.Name + " may be out of date: this node is a leaf that cannot reach any home"}

@@ -6,9 +6,9 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/parley-mesh/parley/codec"
-	"github.com/parley-mesh/parley/internal/auth/policysyntax"
+	"github.com/parley-mesh/parley/internal/auth/policy"
 	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/internal/text/suggest"
 )
 
@@ -43,7 +43,7 @@ var (
 //	read,write    flags
 type Scope struct {
 	kinds []string
-	names []string // patterns of policysyntax.Match
+	names []string // patterns of policy.Match
 }
 
 // ParseScope parses one scope. It rejects constructs that would only cause a warning in a policy.
@@ -90,10 +90,10 @@ func (s Scope) checkName(word string) error {
 	switch {
 	case slices.Contains(s.kinds, kindMembers) && word != all:
 		return errors.New(`use "members *", because the member list is not filtered`)
-	case codec.IsGroup(word) && !slices.Equal(s.kinds, []string{kindEnter}):
+	case protocol.IsGroup(word) && !slices.Equal(s.kinds, []string{kindEnter}):
 		return fmt.Errorf("%.80q is a group, but only the kind enter accepts groups; the other kinds accept topics", word)
-	case word == "@" || policysyntax.IsOddTopic(word):
-		return fmt.Errorf("%.80q would match only itself; %s", word, policysyntax.Spelling)
+	case word == "@" || policy.IsOddTopic(word):
+		return fmt.Errorf("%.80q would match only itself; %s", word, policy.Spelling)
 	}
 	return nil
 }
@@ -102,5 +102,5 @@ func (s Scope) checkName(word string) error {
 // scope, so a match means that the scope covers all of name's topics.
 func (s Scope) allows(kind, name string) bool {
 	hasKind := slices.Contains(s.kinds, kind) || kind == kindWatch && slices.Contains(s.kinds, kindListen)
-	return hasKind && slices.ContainsFunc(s.names, func(pattern string) bool { return policysyntax.Match(pattern, name) })
+	return hasKind && slices.ContainsFunc(s.names, func(pattern string) bool { return policy.Match(pattern, name) })
 }

@@ -4,7 +4,7 @@ import (
 	"sync/atomic"
 
 	"github.com/parley-mesh/parley/internal/control/api"
-	"github.com/parley-mesh/parley/status"
+	"github.com/parley-mesh/parley/internal/monitor/meter"
 )
 
 type counters struct {
@@ -13,11 +13,11 @@ type counters struct {
 	streams                                                                     atomic.Int64
 }
 
-func (g *HTTPServer) Usage() []status.Limit {
+func (g *HTTPServer) Usage() []meter.Limit {
 	g.bodies.mu.Lock()
 	bodies := g.limits.bodies - g.bodies.left
 	g.bodies.mu.Unlock()
-	return []status.Limit{
+	return []meter.Limit{
 		{Name: "http_connections", Used: int64(g.conns.count()), Max: int64(g.limits.conns)},
 		{Name: "http_streams", Used: g.stats.streams.Load(), Max: int64(g.limits.streams)},
 		{Name: "http_body_bytes", Unit: "bytes", Used: int64(bodies), Max: int64(g.limits.bodies)},

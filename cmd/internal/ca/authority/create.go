@@ -1,7 +1,7 @@
 package authority
 
 import (
-	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/auth/pki"
 	"github.com/parley-mesh/parley/internal/auth/trust"
 )
 
@@ -20,9 +20,9 @@ func (ed *Editor) Create(dir, name string, seeds []string) error {
 	case !ed.isUnused():
 		return usage(`the CA in %s may have a cluster with manually issued certificates, which "parley ca adopt" converts; %s`, ed.dir, otherwise)
 	}
-	policy, err := ed.readFile(identity.FilePolicy)
+	policy, err := ed.readFile(pki.FilePolicy)
 	if len(policy) > 0 {
-		err = ed.setPolicy(ed.file(identity.FilePolicy), policy)
+		err = ed.setPolicy(ed.file(pki.FilePolicy), policy)
 	}
 	if err != nil {
 		return err

@@ -21,11 +21,10 @@ import (
 
 	"github.com/parley-mesh/parley/cmd/internal/agent/admin"
 	"github.com/parley-mesh/parley/cmd/internal/ca/issued"
-	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/auth/charter"
+	"github.com/parley-mesh/parley/internal/auth/pki"
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/control/api"
-	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/storage/filelock"
 	"github.com/parley-mesh/parley/internal/storage/fsutil"
 )
@@ -35,7 +34,7 @@ import (
 // concurrent use.
 type Editor struct {
 	dir    string
-	signer *identity.Authority
+	signer *pki.Authority
 	draft  *charter.Editor
 	record *issued.Record
 	stored []byte // the contents of charter.FileSigned
@@ -60,8 +59,8 @@ func HasCharter(dir string) bool {
 
 // Open locks dir, waiting for any other command that is using it, and reads it. notice receives messages for the
 // user. The caller must call Close.
-func Open(ctx context.Context, dir string, signer *identity.Authority, notice func(string, ...any)) (*Editor, error) {
-	ed := &Editor{dir: dir, signer: signer, draft: charter.NewEditor(friend.Of(signer).Signer()), notice: notice}
+func Open(ctx context.Context, dir string, signer *pki.Authority, notice func(string, ...any)) (*Editor, error) {
+	ed := &Editor{dir: dir, signer: signer, draft: charter.NewEditor(signer.Signer()), notice: notice}
 	if err := ed.awaitLock(ctx); err != nil {
 		return nil, err
 	}

@@ -12,6 +12,7 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/agent/admin"
 	"github.com/parley-mesh/parley/cmd/internal/ca/issued"
 	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/auth/pki"
 	"github.com/parley-mesh/parley/internal/auth/trust"
 )
 
@@ -45,7 +46,7 @@ func newCluster(t *testing.T) (*Editor, *identity.Identity) {
 	if err := issued.Begin(dir); err != nil {
 		t.Fatal(err)
 	}
-	o := must(Open(t.Context(), dir, must(identity.NewAuthority("shop", identity.AuthorityConfig{})), t.Logf))
+	o := must(Open(t.Context(), dir, must(pki.NewAuthority("shop", pki.AuthorityConfig{})), t.Logf))
 	t.Cleanup(o.Close)
 	if err := o.Create(node, "host1", nil); err != nil {
 		t.Fatal(err)
@@ -57,7 +58,7 @@ func TestCharterIsSentOnlyToAuthenticatedUnrevokedNodes(t *testing.T) {
 	o, host1 := newCluster(t)
 	_, stranger := newCluster(t)
 	dir := t.TempDir()
-	must(o.signer.Issue(dir, "stolen", identity.Leaf{}))
+	must(o.signer.Issue(dir, "stolen", pki.Leaf{}))
 	stolen := must(identity.Load(dir))
 
 	posing := &fakeAgent{shown: host1, own: stolen}
@@ -74,14 +75,14 @@ func TestCharterIsSentOnlyToAuthenticatedUnrevokedNodes(t *testing.T) {
 }
 
 func TestNewAuthorityTrustsOnlyThePKIsOfItsFile(t *testing.T) {
-	newAuthority := func() *identity.Authority { return must(identity.NewAuthority("shop", identity.AuthorityConfig{})) }
+	newAuthority := func() *pki.Authority { return must(pki.NewAuthority("shop", pki.AuthorityConfig{})) }
 	o, _ := newCluster(t)
 	kept, dropped := newAuthority().Certificate(), newAuthority().Certificate()
 	o.draft.Trust(kept)
 	o.draft.Trust(dropped)
 	must(o.sign())
 	dir, text := t.TempDir(), pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: kept.Raw})
-	must(0, os.WriteFile(o.file(identity.FileAuthority), text, 0o600))
+	must(0, os.WriteFile(o.file(pki.FileAuthority), text, 0o600))
 	must(0, issued.Begin(dir))
 	next := must(Open(t.Context(), dir, newAuthority(), t.Logf))
 	defer next.Close()

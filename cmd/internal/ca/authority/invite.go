@@ -5,8 +5,8 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/auth/charter"
+	"github.com/parley-mesh/parley/internal/auth/pki"
 	"github.com/parley-mesh/parley/internal/text/display"
 )
 
@@ -59,8 +59,8 @@ func (ed *Editor) reportDefaultRights() {
 	}
 	ed.notice("%s a new node may send anything, dial every port, and receive a share of any group's\n"+
 		`jobs and connections; restrict that with "parley ca policy FILE"`, condition)
-	if copied, _ := ed.readFile(identity.FilePolicy); len(copied) > 0 {
-		ed.notice(`warning: an invited node does not get a copy of %s, and accepts all messages from members until you publish it with "parley ca policy %[1]s"`, ed.file(identity.FilePolicy))
+	if copied, _ := ed.readFile(pki.FilePolicy); len(copied) > 0 {
+		ed.notice(`warning: an invited node does not get a copy of %s, and accepts all messages from members until you publish it with "parley ca policy %[1]s"`, ed.file(pki.FilePolicy))
 	}
 }
 

@@ -5,9 +5,9 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/auth/charter"
-	"github.com/parley-mesh/parley/internal/friend"
+	"github.com/parley-mesh/parley/internal/auth/pki"
+	"github.com/parley-mesh/parley/internal/auth/policy"
 )
 
 func (ed *Editor) Policy() []byte { return ed.draft.State().Charter().Policy.Text }
@@ -24,11 +24,11 @@ func (ed *Editor) SetPolicy(ctx context.Context, file string, text []byte) (Outc
 
 // setPolicy drafts a new policy. It rejects one that evidently allows more than its author intended.
 func (ed *Editor) setPolicy(file string, text []byte) error {
-	if excess := friend.Of(ed.signer).PolicyExcess(text); len(excess) > 0 {
+	if excess := policy.Excess(text); len(excess) > 0 {
 		return usage("nothing was changed: %s: %s", file, strings.Join(excess, ". Also, "))
 	}
 	isPublished := len(ed.Policy()) > 0 && charter.PolicyDigest(text) == charter.PolicyDigest(ed.Policy())
-	if err := friend.Of(ed.signer).CheckPolicyClaims(text); err != nil && !isPublished {
+	if err := policy.CheckClaims(text); err != nil && !isPublished {
 		return usage("nothing was changed: %s: %v", file, err)
 	}
 	return ed.draftPolicy(file, text)
@@ -37,7 +37,7 @@ func (ed *Editor) setPolicy(file string, text []byte) error {
 // keepPolicy drafts a policy that is already in effect through the nodes' files. It only warns about excessive
 // rights, because rejecting the policy would not make any node safer.
 func (ed *Editor) keepPolicy(file string, text []byte) error {
-	for _, excess := range friend.Of(ed.signer).PolicyExcess(text) {
+	for _, excess := range policy.Excess(text) {
 		ed.notice("warning: %s: %s", file, excess)
 	}
 	return ed.draftPolicy(file, text)
@@ -53,10 +53,10 @@ func (ed *Editor) draftPolicy(file string, text []byte) error {
 	for _, w := range warnings {
 		ed.notice("warning: %s: %s", file, w)
 	}
-	copied, err := ed.readFile(identity.FilePolicy)
+	copied, err := ed.readFile(pki.FilePolicy)
 	if len(copied) > 0 && (len(ed.Policy()) == 0 || !slices.Contains(ed.draft.State().Charter().Copies, charter.PolicyDigest(copied))) {
 		ed.draft.IgnoreCopies(copied)
-		ed.notice("the published policy replaces the nodes' copies of %s; a file with different rules applies in addition to it", ed.file(identity.FilePolicy))
+		ed.notice("the published policy replaces the nodes' copies of %s; a file with different rules applies in addition to it", ed.file(pki.FilePolicy))
 	}
 	return err
 }

@@ -8,9 +8,8 @@ import (
 	"slices"
 
 	"github.com/parley-mesh/parley/cmd/internal/ca/issued"
-	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/auth/pki"
 	"github.com/parley-mesh/parley/internal/control/api"
-	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/storage/fsutil"
 	"github.com/parley-mesh/parley/internal/text/display"
 )
@@ -20,7 +19,7 @@ import (
 // directory.
 
 // Replace hands over to a new CA. open creates that CA, or opens the one from an earlier attempt.
-func (ed *Editor) Replace(ctx context.Context, open func(cluster string, cfg identity.AuthorityConfig) (*Editor, error)) (Outcome, error) {
+func (ed *Editor) Replace(ctx context.Context, open func(cluster string, cfg pki.AuthorityConfig) (*Editor, error)) (Outcome, error) {
 	if err := ed.askAll(ctx); err != nil {
 		return Outcome{}, err
 	}
@@ -30,11 +29,11 @@ func (ed *Editor) Replace(ctx context.Context, open func(cluster string, cfg ide
 	if dependent := ed.dependents(ed.certificates()); len(dependent) > 0 {
 		return Outcome{}, usage("nothing was changed, because that would lock out %s, whose certificates depend on the old CA; "+
 			`adopt them with "parley ca adopt --issuer NAME", or revoke them. If they come from your own PKI, append its certificate to %s`,
-			display.Some(dependent), ed.file(identity.FileAuthority))
+			display.Some(dependent), ed.file(pki.FileAuthority))
 	}
-	var cfg identity.AuthorityConfig
+	var cfg pki.AuthorityConfig
 	if ed.signer.Certificate().PublicKeyAlgorithm == x509.ECDSA {
-		cfg.Key = identity.P256
+		cfg.Key = pki.P256
 	}
 	next, err := open(ed.signer.Cluster(), cfg)
 	if err != nil {
@@ -66,7 +65,7 @@ func (ed *Editor) handOver(next *Editor) (signed []byte, err error) {
 	if !next.isUnused() && !next.succeeds(ed.signer) {
 		return nil, usage("nothing was changed: %s contains a CA that is in use; specify a new directory", next.dir)
 	}
-	if err := ed.draft.HandOver(friend.Of(next.signer).Signer()); err != nil {
+	if err := ed.draft.HandOver(next.signer.Signer()); err != nil {
 		return nil, usage("nothing was changed: %v; specify a new directory", err)
 	}
 	ed.merge(next.draft.State().MissingFrom(nil).Encode())
@@ -89,7 +88,7 @@ func (ed *Editor) handOver(next *Editor) (signed []byte, err error) {
 	return signed, nil
 }
 
-func (ed *Editor) succeeds(old *identity.Authority) bool {
+func (ed *Editor) succeeds(old *pki.Authority) bool {
 	return ed.draft.State().Retires(old.Certificate())
 }
 
@@ -99,10 +98,10 @@ func (ed *Editor) copyRecords(next *Editor) error {
 	for _, cert := range slices.Insert(ed.extraCAs(), 0, next.signer.Certificate()) {
 		authorities = append(authorities, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: cert.Raw})...)
 	}
-	if err := fsutil.WriteFileForOwner(next.file(identity.FileAuthority), 0o644, authorities); err != nil {
+	if err := fsutil.WriteFileForOwner(next.file(pki.FileAuthority), 0o644, authorities); err != nil {
 		return err
 	}
-	for _, name := range []string{fileSeeds, identity.FilePolicy} {
+	for _, name := range []string{fileSeeds, pki.FilePolicy} {
 		text, err := ed.readFile(name)
 		if len(text) > 0 {
 			err = fsutil.WriteFileForOwner(next.file(name), 0o644, text)
@@ -141,7 +140,7 @@ func (ed *Editor) reportReplaced(dir string) {
 	ed.notice(`if the old CA was stolen, check "parley ca list" and "parley ca policy"; if they show a change that you did not make, create a new cluster`)
 }
 
-func (ed *Editor) FinishReplacing(ctx context.Context, old *identity.Authority) (Outcome, error) {
+func (ed *Editor) FinishReplacing(ctx context.Context, old *pki.Authority) (Outcome, error) {
 	if !ed.succeeds(old) {
 		return Outcome{}, usage("the CA has already been replaced, but not by the one in %s; specify the current CA with --ca", ed.dir)
 	}

@@ -5,8 +5,8 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/auth/charter"
+	"github.com/parley-mesh/parley/internal/auth/pki"
 	"github.com/parley-mesh/parley/internal/text/display"
 	"github.com/parley-mesh/parley/internal/text/suggest"
 )
@@ -80,7 +80,7 @@ func (ed *Editor) revoke(subject string) error {
 }
 
 func (ed *Editor) oldRevocations() (entries []string, err error) {
-	text, err := ed.readFile(identity.FileRevoked)
+	text, err := ed.readFile(pki.FileRevoked)
 	c := ed.draft.State().Charter()
 	for _, entry := range slices.Concat(words(text), ed.signer.Revoked(ed.oldLists)) {
 		has := c.Revoked[strings.TrimPrefix(entry, "node:")] != 0
@@ -104,8 +104,8 @@ func (ed *Editor) importOldRevocations() error {
 		return err
 	}
 	for _, entry := range entries {
-		if line, err := identity.RevokedLine(entry); err != nil || line != entry || ed.revoke(entry) != nil {
-			return usage("nothing was changed: %s contains %.80q, which is neither node:NAME nor serial:SERIAL; correct that line", ed.file(identity.FileRevoked), entry)
+		if line, err := pki.RevokedLine(entry); err != nil || line != entry || ed.revoke(entry) != nil {
+			return usage("nothing was changed: %s contains %.80q, which is neither node:NAME nor serial:SERIAL; correct that line", ed.file(pki.FileRevoked), entry)
 		}
 	}
 	if len(entries) > 0 {

@@ -13,8 +13,8 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/agent/admin"
-	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/auth/charter"
+	"github.com/parley-mesh/parley/internal/auth/pki"
 	"github.com/parley-mesh/parley/internal/auth/trust"
 	"github.com/parley-mesh/parley/internal/friend"
 )
@@ -23,7 +23,7 @@ import (
 type fakeCluster struct {
 	fakeAgent
 	t      *testing.T
-	signer *identity.Authority
+	signer *pki.Authority
 	nodes  []trust.Report
 	notes  strings.Builder // notices printed by the latest command
 }

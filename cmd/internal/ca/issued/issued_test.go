@@ -6,17 +6,17 @@ import (
 	"sync"
 	"testing"
 
-	"github.com/parley-mesh/parley/identity"
+	"github.com/parley-mesh/parley/internal/auth/pki"
 	"github.com/parley-mesh/parley/internal/testutil/fuzzing"
 )
 
 func certificate(t testing.TB) *x509.Certificate {
 	t.Helper()
-	authority, err := identity.NewAuthority("shop", identity.AuthorityConfig{})
+	authority, err := pki.NewAuthority("shop", pki.AuthorityConfig{})
 	if err != nil {
 		t.Fatal(err)
 	}
-	cert, err := authority.Issue(t.TempDir(), "node1", identity.Leaf{})
+	cert, err := authority.Issue(t.TempDir(), "node1", pki.Leaf{})
 	if err != nil {
 		t.Fatal(err)
 	}

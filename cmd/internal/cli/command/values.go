@@ -10,9 +10,9 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cluster"
-	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/auth/charter"
 	"github.com/parley-mesh/parley/internal/net/discover"
+	"github.com/parley-mesh/parley/internal/protocol/valid"
 	"github.com/parley-mesh/parley/internal/text/humantime"
 )
 
@@ -113,7 +113,7 @@ func normalizeOnOff(value string) ([]string, error) {
 	return []string{value}, nil
 }
 
-var nameRule = fmt.Sprintf("use up to %d of a-z A-Z 0-9 . _ -, beginning with a letter or digit", codec.MaxName)
+var nameRule = fmt.Sprintf("use up to %d of a-z A-Z 0-9 . _ -, beginning with a letter or digit", valid.MaxName)
 
 func ParseSwitch(s string) (on, ok bool) {
 	switch strings.ToLower(strings.TrimSpace(s)) {

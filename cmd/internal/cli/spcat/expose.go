@@ -15,7 +15,6 @@ import (
 	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/net/localuser"
 	"github.com/parley-mesh/parley/internal/text/display"
-	"github.com/parley-mesh/parley/internal/wiring"
 	"github.com/parley-mesh/parley/sp"
 )
 
@@ -156,7 +155,7 @@ func programURLs(url, bindHost string) (local, endpoint string, err error) {
 }
 
 // secured reports whether the nodes authenticate each other. The program cannot do that, so it then needs a bridge.
-func (x *exposed) secured() bool { return access.IsSecured(x.dir) }
+func (x *exposed) secured() bool { return access.HostOf(x.dir).Identity != nil }
 
 // offer advertises the program. In a secured cluster it instead advertises a bridge, which authenticates as the node
 // and forwards to the program.
@@ -214,7 +213,7 @@ func (x *exposed) watch(ctx context.Context, interval time.Duration) error {
 // only if the failure is permanent.
 func (x *exposed) probe(ctx context.Context) error {
 	var cfg sp.Config
-	friend.Of(&cfg).Binding.Private = wiring.BindingOf(x.dir).Private // a private node would not dial another user's program
+	friend.Of(&cfg).Binding.Private = access.HostOf(x.dir).Binding.Private // a private node would not dial another user's program
 	err := sp.Probe(ctx, x.localURL, x.role, cfg)
 	if errors.As(err, new(*localuser.OtherError)) {
 		return command.Usage("%v", err)

@@ -15,6 +15,7 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/agent/hub"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 	"github.com/parley-mesh/parley/outbox"
 	"github.com/parley-mesh/parley/unicast"
@@ -266,7 +267,7 @@ func (m *model) send(n *trace) {
 		}
 		n.ended, n.err = time.Now(), err
 	}
-	h, msg := m.agent.hub, unicast.Message{ID: codec.NewID(1, uint64(n.index)), From: n.from, Topic: n.topic, Body: body}
+	h, msg := m.agent.hub, unicast.Message{ID: wirefmt.NewID(1, uint64(n.index)), From: n.from, Topic: n.topic, Body: body}
 	switch n.kind {
 	case api.KindPush:
 		msg.Kind = codec.KindPush

@@ -113,7 +113,7 @@ func (l *lab) must(err error) {
 }
 
 func (l *lab) clientOn(node *parley.Node) *sharedoutbox.Client {
-	client, err := sharedoutbox.NewClient(l.t.Context(), replication.Servers(l.list), sharedoutbox.TransportOf(node.Mail), silent)
+	client, err := sharedoutbox.NewClient(l.t.Context(), replication.Servers(l.list), friend.Of(node.Mail), silent)
 	l.must(err)
 	l.t.Cleanup(client.Close)
 	return client
@@ -125,7 +125,7 @@ func (l *lab) start(names ...string) {
 	for _, name := range names {
 		node := l.Start(parley.Config{Name: name, Logger: silent})
 		s := &labServer{client: l.clientOn(node)}
-		host := &sharedoutbox.ReplicatedHost{Transport: sharedoutbox.TransportOf(node.Mail), Policy: access.Receiver{}}
+		host := &sharedoutbox.ReplicatedHost{Transport: friend.Of(node.Mail), Policy: access.Receiver{}}
 		var err error
 		s.Server, err = Start(Config{
 			Dir: l.path(name), Servers: replication.Servers(l.list), Timeout: 600 * time.Millisecond,

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley"
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/limit/ratelog"
 	"github.com/parley-mesh/parley/internal/monitor/replication"
 	"github.com/parley-mesh/parley/internal/protocol"
@@ -47,7 +48,7 @@ func TestOnlyOneSingleHostCanBecomeTheReplicatedOutbox(t *testing.T) {
 func TestBlockedCreationAsksTheOtherMembersEveryTwoSeconds(t *testing.T) {
 	inLab(t, func(t *testing.T, l *lab) {
 		var polls atomic.Int64
-		l.must(l.Node("web").Mail.Reserve(protocol.TopicReplica, func(context.Context, string, []byte) ([]byte, error) {
+		l.must(friend.Of(l.Node("web").Mail).Reserve(protocol.TopicReplica, func(context.Context, string, []byte) ([]byte, error) {
 			polls.Add(1)
 			return []byte(`{"servers":["web"]}`), nil
 		}))

@@ -12,6 +12,7 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/replicated/raftstore"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/unicast"
 )
@@ -116,7 +117,7 @@ func (s *Server) poll(ctx context.Context, name string, req pollRequest) (*repor
 	if err != nil {
 		return nil, err
 	}
-	if body, err = s.cfg.Mail.RequestReserved(ctx, name, protocol.TopicReplica, body); err != nil {
+	if body, err = friend.Of(s.cfg.Mail).RequestReserved(ctx, name, protocol.TopicReplica, body); err != nil {
 		return nil, err
 	}
 	r := new(report)
@@ -129,7 +130,7 @@ func (s *Server) poll(ctx context.Context, name string, req pollRequest) (*repor
 // isDeclined reports whether a poll failed because the node is running without a server.
 func isDeclined(err error) bool {
 	failure, ok := errors.AsType[*unicast.Error](err)
-	return errors.Is(err, unicast.ErrNoListener) || errors.Is(err, cluster.ErrNoService) || ok && failure.Outcome == unicast.Handled
+	return errors.Is(err, unicast.ErrNoListener) || errors.Is(err, cluster.ErrNoService) || ok && failure.Outcome == unicast.HandlerFailed
 }
 
 func decodePoll(body []byte, into any) error {

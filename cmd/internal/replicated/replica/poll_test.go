@@ -10,20 +10,20 @@ import (
 	"testing/synctest"
 	"time"
 
-	"pgregory.net/rapid"
-
 	"github.com/parley-mesh/parley"
 	"github.com/parley-mesh/parley/cluster"
 	"github.com/parley-mesh/parley/cmd/internal/replicated/raftstore"
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/internal/testutil/property"
 	"github.com/parley-mesh/parley/unicast"
+	"pgregory.net/rapid"
 )
 
 // startFakeServer starts a node that answers every poll with the same report.
 func (l *lab) startFakeServer(name string, report any) {
 	node := l.Start(parley.Config{Name: name, Logger: silent})
-	l.must(node.Mail.Reserve(protocol.TopicReplica, func(context.Context, string, []byte) ([]byte, error) { return json.Marshal(report) }))
+	l.must(friend.Of(node.Mail).Reserve(protocol.TopicReplica, func(context.Context, string, []byte) ([]byte, error) { return json.Marshal(report) }))
 }
 
 func TestNewerPollIsRefused(t *testing.T) {
@@ -83,10 +83,10 @@ func TestOnlyServersLearnTheOutboxIDAndOnlyItsHoldersCanFence(t *testing.T) {
 
 func TestPollIsDeclinedOnlyByARunningNodeWithoutAServer(t *testing.T) {
 	for err, want := range map[error]bool{
-		&unicast.Error{Outcome: unicast.NotDelivered, Err: unicast.ErrNoListener}:  true,
-		&unicast.Error{Outcome: unicast.NotDelivered, Err: cluster.ErrNoService}:   true,
-		&unicast.Error{Outcome: unicast.Handled, Err: errors.New("no such topic")}: true,
-		&unicast.Error{Outcome: unicast.Unknown, Err: context.DeadlineExceeded}:    false,
+		&unicast.Error{Outcome: unicast.NotDelivered, Err: unicast.ErrNoListener}:        true,
+		&unicast.Error{Outcome: unicast.NotDelivered, Err: cluster.ErrNoService}:         true,
+		&unicast.Error{Outcome: unicast.HandlerFailed, Err: errors.New("no such topic")}: true,
+		&unicast.Error{Outcome: unicast.Unknown, Err: context.DeadlineExceeded}:          false,
 		errNewerPoll: false,
 	} {
 		if got := isDeclined(err); got != want {

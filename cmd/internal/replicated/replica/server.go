@@ -102,7 +102,7 @@ func Start(cfg Config) (*Server, error) {
 	}
 	s := &Server{cfg: cfg, name: cfg.Cluster.Name(), dir: newDirectory(cfg.Dir), peers: make(map[string]*peer)}
 	s.limitedLog, s.started = ratelog.NewLimited(cfg.Logger, 1, time.Minute), time.Now()
-	if err := cfg.Mail.Reserve(protocol.TopicReplica, s.answerPoll); err != nil {
+	if err := friend.Of(cfg.Mail).Reserve(protocol.TopicReplica, s.answerPoll); err != nil {
 		return nil, err
 	}
 	friend.Of(cfg.Network).Restrict(listenerPrefix, s.isServer)

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cluster"
+	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/protocol"
 	"github.com/parley-mesh/parley/unicast"
 )
@@ -69,7 +70,7 @@ type SingleHost struct {
 
 // AnswerPolls announces that the named node is a single host.
 func (h *SingleHost) AnswerPolls(mail *unicast.Messenger, name string) error {
-	return mail.Reserve(protocol.TopicReplica, func(_ context.Context, _ string, body []byte) ([]byte, error) {
+	return friend.Of(mail).Reserve(protocol.TopicReplica, func(_ context.Context, _ string, body []byte) ([]byte, error) {
 		var req pollRequest
 		if err := decodePoll(body, &req); err != nil {
 			return nil, err

@@ -12,6 +12,7 @@ import (
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/protocol"
+	"github.com/parley-mesh/parley/internal/protocol/valid"
 	"github.com/parley-mesh/parley/internal/wiring"
 )
 
@@ -45,9 +46,9 @@ func (c *Client) Close() { c.finder.close() }
 // Put stores at most one job, however often it has to repeat the request.
 func (c *Client) Put(ctx context.Context, m Message, body []byte, extra wiring.PutOptions) (string, error) {
 	// Validate here, because JSON would silently replace invalid UTF-8.
-	err := cmp.Or(codec.ValidGroup(m.To), codec.ValidTopic(m.Topic), codec.ValidKey(m.Key))
+	err := cmp.Or(valid.Group(m.To), codec.ValidTopic(m.Topic), valid.Key(m.Key))
 	for _, server := range c.servers { // any of them may become the leader, and must then read the job
-		err = cmp.Or(err, wiring.CheckHeadersFor(wiring.VersionCheckerOf(c.transport), server, codec.HeadersFrom(ctx)))
+		err = cmp.Or(err, wiring.CheckHeadersFor(c.transport, server, codec.HeadersFrom(ctx)))
 	}
 	if err != nil {
 		return "", api.NewFault(api.CodeUsage, api.NotDelivered, fmt.Sprintf("the job was not stored (%s): %v", api.NotDelivered, err), err)

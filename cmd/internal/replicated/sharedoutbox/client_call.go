@@ -125,7 +125,7 @@ func isTransient(err error) bool {
 		return fault.Code == api.CodeUnavailable
 	}
 	failure, ok := errors.AsType[*unicast.Error](err)
-	return ok && failure.Outcome != unicast.Handled && !errors.Is(err, unicast.ErrClosed) && !errors.As(err, new(*codec.LimitError))
+	return ok && failure.Outcome != unicast.HandlerFailed && !errors.Is(err, unicast.ErrClosed) && !errors.As(err, new(*codec.LimitError))
 }
 
 // explain returns the fault of a failed call. The fault's outcome covers all attempts, because one whose reply was lost

@@ -287,3 +287,5 @@ func TestClientWarnsOfANewGeneration(t *testing.T) {
 		}
 	})
 }
+
+func (*scriptedServers) IsOutdated(string) bool { return false }

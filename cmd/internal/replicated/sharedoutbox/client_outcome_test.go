@@ -46,7 +46,7 @@ func attemptResults(isPut bool) []attemptResult {
 		{name: "rejected", reply: fault(api.CodeBusy, api.NotDelivered)},
 		{name: "forbidden", reply: &reply{Fault: forbidden("web1", api.KindOutbox, "any topic")}},
 		{name: "malformed reply", mayHaveRun: true},
-		{name: "handler failed", mayHaveRun: true, err: &unicast.Error{Outcome: unicast.Handled, Err: errors.New("panic")}},
+		{name: "handler failed", mayHaveRun: true, err: &unicast.Error{Outcome: unicast.HandlerFailed, Err: errors.New("panic")}},
 		{name: "closed", err: &unicast.Error{Outcome: unicast.NotDelivered, Err: unicast.ErrClosed}},
 		{name: "too large", err: &unicast.Error{Outcome: unicast.NotDelivered, Err: &codec.LimitError{What: "body"}}},
 	}

@@ -9,6 +9,7 @@ import (
 
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/control/api"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/internal/wiring"
 )
 
@@ -104,7 +105,7 @@ func (r *redirect) Error() string { return r.Reason }
 
 func encodeFrame(head any, p payload) ([]byte, error) {
 	const usualHead = 256
-	buf := bytes.NewBuffer(make([]byte, framePrefix, framePrefix+usualHead+p.headers.Size()+len(p.body)))
+	buf := bytes.NewBuffer(make([]byte, framePrefix, framePrefix+usualHead+wirefmt.HeadersSize(p.headers)+len(p.body)))
 	encoder := json.NewEncoder(buf)
 	encoder.SetEscapeHTML(false)
 	if err := encoder.Encode(head); err != nil {
@@ -113,7 +114,7 @@ func encodeFrame(head any, p payload) ([]byte, error) {
 	frame := buf.Bytes()
 	frame[0] = frameVersion
 	binary.BigEndian.PutUint32(frame[1:], uint32(len(frame)-framePrefix))
-	return append(p.headers.Append(frame), p.body...), nil
+	return append(wirefmt.AppendHeaders(frame, p.headers), p.body...), nil
 }
 
 var errTruncated = errors.New("the frame is truncated")
@@ -130,7 +131,7 @@ func splitFrame(frame []byte) (head []byte, p payload, err error) {
 	if uint64(size) > uint64(len(rest)) {
 		return nil, p, errTruncated
 	}
-	p.headers, p.body, err = codec.CutHeaders(rest[size:])
+	p.headers, p.body, err = wirefmt.CutHeaders(rest[size:])
 	return rest[:size], p, err
 }
 

@@ -157,3 +157,5 @@ func wantFault(t *testing.T, err error, code api.Code, outcome, text string) {
 		t.Errorf("the message contradicts the outcome: %s", f.Message)
 	}
 }
+
+func (*fixture) IsOutdated(string) bool { return false }

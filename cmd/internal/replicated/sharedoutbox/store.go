@@ -5,9 +5,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/internal/control/api"
-	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/wiring"
-	"github.com/parley-mesh/parley/unicast"
 )
 
 // Store is an outbox as the agent's API presents it, on this node or on another. Every error is an *api.Fault.
@@ -86,15 +84,5 @@ type Transport interface {
 	Reserve(topic string, fn func(ctx context.Context, from string, body []byte) ([]byte, error)) error
 	RequestReserved(ctx context.Context, node, topic string, body []byte) ([]byte, error)
 	RoundTrip(node string) time.Duration
+	IsOutdated(node string) bool
 }
-
-// TransportOf returns the Transport that uses m.
-func TransportOf(m *unicast.Messenger) Transport { return messenger{m} }
-
-type messenger struct{ *unicast.Messenger }
-
-func (m messenger) RoundTrip(node string) time.Duration {
-	return friend.Of(m.Messenger).RoundTrip(node)
-}
-
-func (m messenger) IsOutdated(node string) bool { return friend.Of(m.Messenger).IsOutdated(node) }

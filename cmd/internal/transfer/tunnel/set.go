@@ -13,7 +13,7 @@ import (
 	"github.com/parley-mesh/parley/internal/control/api"
 	"github.com/parley-mesh/parley/internal/control/socket"
 	"github.com/parley-mesh/parley/internal/limit/ratelog"
-	"github.com/parley-mesh/parley/internal/wiring"
+	"github.com/parley-mesh/parley/internal/monitor/status"
 	"github.com/parley-mesh/parley/netconn"
 )
 
@@ -90,7 +90,7 @@ func (s *Set) List() (all []api.Port) {
 
 // Check returns the offered ports for a status report. It first redials the programs that were down, or all programs
 // if fresh is true.
-func (s *Set) Check(ctx context.Context, fresh bool) (all []wiring.ExposedPort) {
+func (s *Set) Check(ctx context.Context, fresh bool) (all []status.Exposed) {
 	var checks sync.WaitGroup
 	for _, p := range s.ports.Range {
 		checks.Go(func() { p.(*port).check(ctx, fresh) })
@@ -98,7 +98,7 @@ func (s *Set) Check(ctx context.Context, fresh bool) (all []wiring.ExposedPort) 
 	checks.Wait()
 	for _, p := range s.List() {
 		if p.Listen == "" {
-			all = append(all, wiring.ExposedPort{Name: p.Name, Connections: p.Connections, Down: p.Down})
+			all = append(all, status.Exposed{Name: p.Name, Connections: p.Connections, Down: p.Down})
 		}
 	}
 	return all

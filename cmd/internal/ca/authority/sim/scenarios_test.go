@@ -11,8 +11,8 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cmd/internal/ca/authority"
-	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/auth/charter"
+	"github.com/parley-mesh/parley/internal/auth/pki"
 	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/testutil/simnet"
 )
@@ -240,9 +240,9 @@ func TestInvitationDoesNotOverwriteAnExpiredIdentity(t *testing.T) {
 		must(w.t, server.on())
 		must(w.t, worker.on())
 
-		otherCA, err := identity.NewAuthority(w.signer.Cluster(), identity.AuthorityConfig{})
+		otherCA, err := pki.NewAuthority(w.signer.Cluster(), pki.AuthorityConfig{})
 		must(w.t, err)
-		foreign, err := charter.NewEditor(friend.Of(otherCA).Signer()).Invite(charter.Terms{Name: "laptop"})
+		foreign, err := charter.NewEditor(otherCA.Signer()).Invite(charter.Terms{Name: "laptop"})
 		must(w.t, err)
 		laptop.cfg.Invitation = foreign.Reveal()
 		if err := laptop.on(); err == nil || !strings.Contains(err.Error(), "--data-dir") {

@@ -19,8 +19,8 @@ import (
 	"github.com/parley-mesh/parley/cmd/internal/agent"
 	"github.com/parley-mesh/parley/cmd/internal/ca/authority"
 	"github.com/parley-mesh/parley/cmd/internal/ca/issued"
-	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/auth/charter"
+	"github.com/parley-mesh/parley/internal/auth/pki"
 	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/preset"
 	"github.com/parley-mesh/parley/internal/testutil/simnet"
@@ -39,7 +39,7 @@ type world struct {
 	t        *testing.T
 	net      *simnet.Network
 	log      *harness.Buffer
-	signer   *identity.Authority
+	signer   *pki.Authority
 	ca       string
 	machines []*machine
 }
@@ -64,7 +64,7 @@ func simulate(t *testing.T, test func(*world)) {
 	synctest.Test(t, func(t *testing.T) {
 		w := &world{t: t, net: simnet.New(testwait.Rand(t.Name()).Uint64()), log: new(harness.Buffer), ca: t.TempDir()}
 		var err error
-		w.signer, err = identity.NewAuthority("sim", identity.AuthorityConfig{})
+		w.signer, err = pki.NewAuthority("sim", pki.AuthorityConfig{})
 		must(t, err)
 		must(t, issued.Begin(w.ca))
 		defer w.end()
