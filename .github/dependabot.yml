@@ -10,6 +10,7 @@ updates:
       - /examples/embed
       - /examples/grpc
       - /examples/raft
+      - /otelparley
     schedule:
       interval: weekly
     commit-message:
