@@ -7,7 +7,8 @@ import (
 	"strings"
 )
 
-// The table of calls compares these peers, with bodies of callSize bytes.
+// The table of calls compares these peers, with bodies of callSize bytes. The tests of orders are also listed under
+// that size, but have their own bodies.
 var callPeers = []string{"ask-tls", "nats-tls", "grpc-tls", "ask-tls-before"}
 
 const callSize = 64
@@ -31,6 +32,16 @@ var callRows = []callRow{
 	{"production-wait", "… CPU µs per call", cpu},
 	{"production-wait", "… allocations per call", allocsPerCall},
 	{"production-rtt", "production call that waits 300 µs, one caller, µs", p50},
+	{"nested", "order of 10 items, protobuf, 64 callers, calls/s", rate},
+	{"nested", "… CPU µs per call", cpu},
+	{"nested-json", "the same order, Parley with its default JSON, 64 callers, calls/s", rate},
+	{"nested-json", "… CPU µs per call", cpu},
+	{"structs", "order of 680 items, protobuf, 8 callers, calls/s", rate},
+	{"structs", "… CPU µs per call", cpu},
+	{"floats", "64 KiB of floats, protobuf, 8 callers, calls/s", rate},
+	{"floats", "… CPU µs per call", cpu},
+	{"bytes", "64 KiB of bytes, protobuf, 8 callers, calls/s", rate},
+	{"bytes", "… CPU µs per call", cpu},
 }
 
 func allocsPerCall(s sample) float64 { return s.allocs / 1e6 }

@@ -21,6 +21,13 @@ const (
 	production     kind = "production"      // with a deadline, a header, an interceptor, middleware and a group
 	productionWait kind = "production-wait" // the same, with a handler that waits
 
+	// Requests for the table of calls whose body is an order, which is encoded as protobuf unless noted.
+	nested     kind = "nested"      // a customer, an address and a few items
+	nestedJSON kind = "nested-json" // the same, which Parley encodes with its default codec
+	structs    kind = "structs"     // many items
+	floats     kind = "floats"      // many readings
+	blob       kind = "bytes"       // a large attachment
+
 	named kind = "named" // requests, to several processes that offer a name, where there are names
 
 	streamed kind = "streamed" // messages in order, all of which are acknowledged in the end
@@ -38,8 +45,12 @@ func (k kind) isProduction() bool { return k == production || k == productionWai
 // waits reports whether some handlers wait.
 func (k kind) waits() bool { return k == burst || k == behind || k == productionWait }
 
+func (k kind) hasOrders() bool {
+	return k == nested || k == nestedJSON || k == structs || k == floats || k == blob
+}
+
 // isCall reports whether k is measured only for the table of calls.
-func (k kind) isCall() bool { return k.isProduction() || k.waits() }
+func (k kind) isCall() bool { return k.isProduction() || k.waits() || k.hasOrders() }
 
 // callers is how many requests are outstanding in the test of many requests.
 const callers = 64

@@ -8,15 +8,21 @@ import (
 	"strings"
 
 	"github.com/parley-mesh/parley"
+	"github.com/parley-mesh/parley/bench/internal/orderpb"
 	"github.com/parley-mesh/parley/bench/internal/rig"
+	"github.com/parley-mesh/parley/codec/protobuf"
 	"github.com/parley-mesh/parley/unicast"
 )
 
 // askPeer measures the API that the README shows: parley.Start with default settings, parley.Handle
 // and parley.Ask. Each request and reply is a string, so the figures include JSON encoding.
+// The tests of orders use structs instead, and all but one of them set Config.Codec.
 type askPeer struct{ secured bool }
 
-const askTopic = "echo"
+const (
+	askTopic   = "echo"
+	orderTopic = "order"
+)
 
 var errOnlyRequests = errors.New("parley.Ask is measured with requests only")
 
@@ -26,10 +32,16 @@ func (p askPeer) start(t task, name string, seeds ...string) (*parley.Node, erro
 		t.work(ctx, text[waitIndex])
 		return text, nil
 	})
+	parley.Handle(mux, orderTopic, func(_ context.Context, _ parley.Message, order *orderpb.Order) (*orderpb.Order, error) {
+		return order, nil
+	})
 	cfg := parley.Config{Name: name, Bind: "127.0.0.1:0", Seeds: seeds, Handler: mux, Logger: slog.New(slog.DiscardHandler)}
 	if t.kind.isProduction() {
 		cfg.Intercept = injectParleyTrace
 		mux.Use(extractParleyTrace)
+	}
+	if t.kind.hasOrders() && t.kind != nestedJSON {
+		cfg.Codec = protobuf.Codec{}
 	}
 	if p.secured {
 		cfg.Identity = identityDir(name)
@@ -91,19 +103,26 @@ func (p askPeer) connect(t task) (sender, error) {
 		s.to = "@" + productionGroup
 		rig.Await("the group", func() bool { return len(node.Group(productionGroup).Members()) > 0 })
 	}
+	if t.kind.hasOrders() {
+		s.order = newOrder(t.kind)
+	}
 	return s, nil
 }
 
 type askSender struct {
-	node *parley.Node
-	kind kind
-	to   string
+	node  *parley.Node
+	kind  kind
+	to    string
+	order *orderpb.Order
 
 	// texts has a text for each wait. It replaces the benchmark's binary body, which JSON would escape to several times its size.
 	texts map[byte]string
 }
 
 func (s askSender) caller() (roundTrip, error) {
+	if s.kind.hasOrders() {
+		return orderCaller(s.order, s.echoOrder), nil
+	}
 	return func(body []byte) ([]byte, error) {
 		ctx, cancel := s.kind.callContext()
 		defer cancel()
@@ -114,6 +133,10 @@ func (s askSender) caller() (roundTrip, error) {
 		}
 		return body, err
 	}, nil
+}
+
+func (s askSender) echoOrder(order *orderpb.Order) (*orderpb.Order, error) {
+	return parley.Ask[*orderpb.Order](context.Background(), s.node, s.to, orderTopic, order)
 }
 
 func (askSender) push([]byte) error { return errOnlyRequests }

@@ -11,12 +11,14 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/metadata"
 
+	"github.com/parley-mesh/parley/bench/internal/orderpb"
 	"github.com/parley-mesh/parley/bench/internal/rawcodec"
 	"github.com/parley-mesh/parley/identity"
 )
 
 // grpcPeer is gRPC: unary calls for requests, a client's stream for one-way
 // messages. Its codec hands bytes through, so that no protobuf is in the figures.
+// The tests of orders use gRPC's standard protobuf codec instead.
 type grpcPeer struct {
 	identity *identity.Identity // nil: connections are open
 }
@@ -28,7 +30,10 @@ func (p grpcPeer) credentials() credentials.TransportCredentials {
 	return insecure.NewCredentials()
 }
 
-const grpcEchoMethod = "/bench/Echo"
+const (
+	grpcEchoMethod  = "/bench/Echo"
+	grpcOrderMethod = "/bench/Order"
+)
 
 var grpcPush = grpc.StreamDesc{StreamName: "Push", ClientStreams: true}
 
@@ -51,7 +56,10 @@ func (p grpcPeer) receive(t task, s *sink) (string, error) {
 			}
 		}
 	}
-	options := []grpc.ServerOption{grpc.Creds(p.credentials()), grpc.ForceServerCodecV2(rawcodec.Codec{})}
+	options := []grpc.ServerOption{grpc.Creds(p.credentials())}
+	if !t.kind.hasOrders() {
+		options = append(options, grpc.ForceServerCodecV2(rawcodec.Codec{}))
+	}
 	if t.kind.isProduction() {
 		options = append(options, grpc.UnaryInterceptor(extractGRPCTrace))
 	}
@@ -59,7 +67,7 @@ func (p grpcPeer) receive(t task, s *sink) (string, error) {
 	srv.RegisterService(&grpc.ServiceDesc{
 		ServiceName: "bench",
 		HandlerType: (*any)(nil),
-		Methods:     []grpc.MethodDesc{{MethodName: "Echo", Handler: grpcEcho(t)}},
+		Methods:     []grpc.MethodDesc{{MethodName: "Echo", Handler: grpcEcho(t)}, {MethodName: "Order", Handler: grpcEchoOrder}},
 		Streams:     []grpc.StreamDesc{push},
 	}, struct{}{})
 	go srv.Serve(l)
@@ -85,6 +93,14 @@ func grpcEcho(t task) grpc.MethodHandler {
 	}
 }
 
+func grpcEchoOrder(_ any, _ context.Context, decode func(any) error, _ grpc.UnaryServerInterceptor) (any, error) {
+	order := new(orderpb.Order)
+	if err := decode(order); err != nil {
+		return nil, err
+	}
+	return order, nil
+}
+
 func injectGRPCTrace(ctx context.Context, method string, body, reply any, conn *grpc.ClientConn, next grpc.UnaryInvoker, options ...grpc.CallOption) error {
 	return next(metadata.AppendToOutgoingContext(ctx, traceHeader, newTraceparent()), method, body, reply, conn, options...)
 }
@@ -98,7 +114,10 @@ func extractGRPCTrace(ctx context.Context, body any, _ *grpc.UnaryServerInfo, ne
 }
 
 func (p grpcPeer) connect(t task) (sender, error) {
-	options := []grpc.DialOption{grpc.WithTransportCredentials(p.credentials()), grpc.WithDefaultCallOptions(grpc.ForceCodecV2(rawcodec.Codec{}))}
+	options := []grpc.DialOption{grpc.WithTransportCredentials(p.credentials())}
+	if !t.kind.hasOrders() {
+		options = append(options, grpc.WithDefaultCallOptions(grpc.ForceCodecV2(rawcodec.Codec{})))
+	}
 	if t.kind.isProduction() {
 		options = append(options, grpc.WithUnaryInterceptor(injectGRPCTrace),
 			grpc.WithDefaultServiceConfig(`{"loadBalancingConfig": [{"round_robin": {}}]}`))
@@ -108,6 +127,9 @@ func (p grpcPeer) connect(t task) (sender, error) {
 		return nil, err
 	}
 	s := &grpcSender{conn: conn, kind: t.kind}
+	if t.kind.hasOrders() {
+		s.order = newOrder(t.kind)
+	}
 	if t.kind == oneWay {
 		s.stream, err = conn.NewStream(context.Background(), &grpcPush, "/bench/Push")
 	}
@@ -118,15 +140,25 @@ type grpcSender struct {
 	conn   *grpc.ClientConn
 	kind   kind
 	stream grpc.ClientStream
+	order  *orderpb.Order
 }
 
 func (s *grpcSender) caller() (roundTrip, error) {
+	if s.kind.hasOrders() {
+		return orderCaller(s.order, s.echoOrder), nil
+	}
 	return func(body []byte) (reply []byte, err error) {
 		ctx, cancel := s.kind.callContext()
 		defer cancel()
 		err = s.conn.Invoke(ctx, grpcEchoMethod, &body, &reply)
 		return reply, err
 	}, nil
+}
+
+func (s *grpcSender) echoOrder(order *orderpb.Order) (*orderpb.Order, error) {
+	reply := new(orderpb.Order)
+	err := s.conn.Invoke(context.Background(), grpcOrderMethod, order, reply)
+	return reply, err
 }
 
 func (s *grpcSender) push(body []byte) error { return s.stream.SendMsg(&body) }

@@ -29,6 +29,11 @@ var tests = []test{
 	{name: "production", kind: production, outstanding: callers},
 	{name: "production-wait", kind: productionWait, outstanding: callers},
 	{name: "production-rtt", kind: productionWait, outstanding: 1},
+	{name: "nested", kind: nested, outstanding: callers},
+	{name: "nested-json", kind: nestedJSON, outstanding: callers},
+	{name: "structs", kind: structs, outstanding: largeCallers},
+	{name: "floats", kind: floats, outstanding: largeCallers},
+	{name: "bytes", kind: blob, outstanding: largeCallers},
 	{"oneway", "One-way messages", oneWay, 1, free},
 	{"first", "First message to a peer: connect and one round trip", requests, 1, free},
 	{"fanout", "Publish to many, not ahead of the slowest, so that nothing is lost", fanoutPaced, 1, free},
@@ -203,6 +208,9 @@ func (b *bench) wide(t test) (keys []key) {
 
 // worth tells whether a test says of a peer what no other says.
 func worth(peer string, t test, size int) bool {
+	if t.kind.hasOrders() && peer == "nats-tls" { // NATS leaves encoding to the application
+		return false
+	}
 	if t.kind.isCall() {
 		return isInCalls(key{t.name, size, peer, 2})
 	}
