@@ -7,8 +7,8 @@ import (
 	semconv "go.opentelemetry.io/otel/semconv/v1.45.0"
 
 	"github.com/parley-mesh/parley"
-	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/friend"
+	"github.com/parley-mesh/parley/internal/protocol"
 )
 
 type client struct {
@@ -34,7 +34,7 @@ func (c *client) record(ctx context.Context, call *parley.Call, next func(contex
 
 	report := *friend.Of(call)
 	m.annotate(semconv.ServerAddressKey, call.To)
-	if !codec.IsGroup(call.To) {
+	if !protocol.IsGroup(call.To) {
 		m.annotate(peerKey, call.To)
 	} else if report != nil {
 		m.annotate(peerKey, report.Node)
