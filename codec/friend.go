@@ -11,8 +11,13 @@ type headersState struct {
 	Rejected error
 }
 
-// Check validates Entries that came from a peer or a file.
-func (s *headersState) Check() error { return checkEntries(s.Entries) }
+// Parse returns the headers for entries that came from a peer or a file. It does not use its receiver.
+func (headersState) Parse(entries string) (h Headers, err error) {
+	if err = checkEntries(entries); err == nil {
+		h.state().Entries = entries
+	}
+	return h, err
+}
 
 type headersFriend = friend.Field[headersState]
 

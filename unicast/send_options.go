@@ -41,6 +41,11 @@ type option func(*callOptions)
 
 func (set option) setIn(o *callOptions) { set(o) }
 
+// reportOption is not a closure, so that it needs no allocation.
+type reportOption struct{ *wiring.CallReport }
+
+func (r reportOption) setIn(o *callOptions) { o.report = r.CallReport }
+
 type callFlag uint8
 
 // Idempotent is a [CallOption] that allows the handler to receive the message more than once.

@@ -31,12 +31,9 @@ func CutHeaders(b []byte) (h codec.Headers, rest []byte, err error) {
 	return h, r.Input, r.Err
 }
 
-func (r *reader) headers() (h codec.Headers) {
-	state := friend.Of(&h)
-	state.Entries = string(r.Bytes(r.Uint(2)))
-	if r.Check("", state.Check()); r.Err != nil {
-		return codec.Headers{}
-	}
+func (r *reader) headers() codec.Headers {
+	h, err := friend.Copy(codec.Headers{}).Parse(string(r.Bytes(r.Uint(2))))
+	r.Check("", err)
 	return h
 }
 

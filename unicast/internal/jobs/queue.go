@@ -27,13 +27,13 @@ type Queue struct {
 	users atomic.Int64
 
 	changed <-chan struct{} // closed when members may be out of date
-	names   []string        // if set, used instead of the member list's members
+	names   []string        // if set, used instead of the group's members
 	members []*memberView
 	ranked  []ranked         // the seeds of members; empty until a job has an owner
 	cursor  int              // the position in members at which the search for a free member starts
 	empty   error            // why members is empty
 	emptied time.Time        // when members became empty
-	partial bool             // the member list may be incomplete, because the member list is still fetching
+	partial bool             // the member list may be incomplete, because the node is still fetching
 	overdue map[string]error // live nodes whose membership could not be fetched in time
 
 	notJoined error // set while this node has reached no seed, and so cannot tell which member owns a key

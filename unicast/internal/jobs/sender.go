@@ -17,7 +17,7 @@ type Host interface {
 	// Members returns the members of group or, if names is not empty, those nodes. It does not block.
 	Members(group string, names []string) Membership
 
-	// FetchMembers waits until the member list has fetched the data that is missing from Members.
+	// FetchMembers waits until the node has fetched the data that is missing from Members.
 	FetchMembers(ctx context.Context, group string)
 
 	// CallQueue sends a request to reserve or release slots to a member, and waits for the reply.
@@ -87,7 +87,7 @@ type Key struct {
 	Topic      string // the application's topic
 	Reserved   string // the reserved topic that the jobs are sent to; empty for application messages
 	Kind       codec.Kind
-	Unlisted   bool // the caller supplies the member list instead of the member list
+	Unlisted   bool // the caller supplies the members instead of the node
 	Stored     bool // the caller persists each attempt, so tickets prefetch further ahead
 	NoPrefetch bool // tickets ask only for slots that are free
 	Large      bool // the jobs exceed LargeJob; they have a separate queue so that small jobs need not wait for their transfer
