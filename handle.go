@@ -5,6 +5,7 @@ import (
 	"crypto/sha256"
 	"errors"
 	"fmt"
+	"reflect"
 
 	"github.com/parley-mesh/parley/broadcast"
 	"github.com/parley-mesh/parley/codec"
@@ -21,6 +22,8 @@ const CodeBadRequest = "bad_request"
 // Handle registers f as the handler for topics that match pattern. Requests and replies are encoded with the
 // [Config.Codec] of the node that receives them. With the default, JSON, f can be called with [Ask], "parley request"
 // or curl. An empty body decodes to the zero Req, or to an empty protobuf message.
+//
+// The [Message] carries the codec, so middleware must pass on its m, or a modified copy. A new Message is decoded as JSON.
 //
 // To give callers an error code that they can act on, return a [*Failure] from f.
 //
@@ -97,13 +100,16 @@ func decodeRequest[T any](c codec.Codec, topic string, body []byte) (T, error) {
 	return v, nil
 }
 
-// decode accepts an empty body with every codec. The codec still sees it, because in protobuf it is a valid message,
-// and not a nil pointer.
+// decode accepts an empty body with every codec, for the types that the codec supports and for struct{}. The codec still
+// sees that body, because in protobuf it is a valid message, and not a nil pointer.
 func decode[T any](c codec.Codec, b []byte) (v T, err error) {
-	if err := c.Unmarshal(b, &v); err != nil && len(b) > 0 {
-		return v, err
+	err = c.Unmarshal(b, &v)
+	if err != nil && len(b) == 0 {
+		if _, isUnsupported := errors.AsType[*codec.TypeError](err); !isUnsupported || reflect.TypeFor[T]().Size() == 0 {
+			return v, nil
+		}
 	}
-	return v, nil
+	return v, err
 }
 
 // blankMessage returns a Message that has only the codec of n. Callers copy it for each message, because friend.Of

@@ -291,3 +291,18 @@ func checkResultsSurvive(t *testing.T, encoding codec.Codec) {
 		callers.Wait()
 	})
 }
+
+func TestEmptyBodyDoesNotHideAnUnsupportedType(t *testing.T) {
+	simulate(t, func(t *testing.T, c *parleytest.Cluster) {
+		mux := parley.NewMux()
+		parley.Receive(mux, "plain", func(context.Context, parley.Message, struct{ Item string }) error { return nil })
+		parley.Receive(mux, "nothing", func(context.Context, parley.Message, struct{}) error { return nil })
+		node := c.Start(parley.Config{Name: "a", Handler: mux, Codec: protobuf.Codec{}})
+
+		must(t, parley.Send(t.Context(), node, "a", "nothing", wrapperspb.String("")))
+		err := parley.Send(t.Context(), node, "a", "plain", wrapperspb.String(""))
+		if failure, ok := errors.AsType[*parley.Failure](err); !ok || failure.Code != parley.CodeBadRequest {
+			t.Errorf("got %v, want a bad request", err)
+		}
+	})
+}
