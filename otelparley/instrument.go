@@ -4,6 +4,7 @@
 // a server span that is its child, except after a best-effort broadcast, which has no headers. A client span lasts until
 // the call returns or the stream finishes. The histograms rpc.client.call.duration and rpc.server.call.duration measure
 // the same intervals, and their counts give the call and error rates. Node.Dial and Node.Listen are not recorded.
+// Neither is a caller's failure to encode its request or to decode the reply, which happens outside the call.
 //
 // Spans and metrics have these attributes:
 //
