@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"log/slog"
 	"strings"
 	"sync"
 	"testing"
@@ -197,4 +198,19 @@ func TestFuncRejectsForeignWildcards(t *testing.T) {
 	if mux.Func("nil", nil) == nil {
 		t.Error("a nil function was registered")
 	}
+}
+
+func TestForeignWildcardIsReportedThroughAWrapper(t *testing.T) {
+	simulated(t, func(t *testing.T) {
+		mux := unicast.NewMux()
+		if err := mux.Route("orders.>", echo); err != nil {
+			t.Fatal(err)
+		}
+		var log strings.Builder
+		m := newWorld().listen(t, "node1", wrapping{mux}, unicast.Config{Logger: slog.New(slog.NewTextHandler(&log, nil))})
+		m.Close()
+		if !strings.Contains(log.String(), "route is matched literally") {
+			t.Errorf("the log has no warning: %q", log.String())
+		}
+	})
 }
