@@ -35,6 +35,10 @@ func requestNotSent(to string, cause error) *Error {
 }
 
 func askEncoded[Res any](ctx context.Context, mail *unicast.Messenger, c codec.Codec, node, topic string, body []byte, opts []CallOption) (Res, error) {
+	if !copiesInput(c) {
+		reply, err := mail.Request(ctx, node, topic, body, opts...)
+		return decodeReply[Res](c, node, topic, reply, err)
+	}
 	buffer, ok := replyBuffers.Get().(*[]byte)
 	if !ok {
 		reply, err := mail.Request(ctx, node, topic, body, opts...)
@@ -52,9 +56,15 @@ func askEncoded[Res any](ctx context.Context, mail *unicast.Messenger, c codec.C
 	return res, err
 }
 
-// replyBuffers holds a *[]byte for each concurrent reply that is decoded and then discarded, which is safe because a
-// Codec does not retain its input. The pool stays empty unless some replies are within these sizes: a smaller reply is
-// cheap to allocate, and a larger one is expensive to copy.
+// copiesInput reports whether a value that c decodes never refers to its input. Other codecs, such as JSON, pass the
+// input to the value's own unmarshal methods, which might retain it.
+func copiesInput(c codec.Codec) bool {
+	name := c.Name()
+	return name == "protobuf" || name == "raw"
+}
+
+// replyBuffers holds a *[]byte for each concurrent reply that is decoded and then discarded. The pool stays empty unless
+// some replies are within these sizes: a smaller reply is cheap to allocate, and a larger one is expensive to copy.
 var replyBuffers sync.Pool
 
 const (

@@ -306,3 +306,35 @@ func TestEmptyBodyDoesNotHideAnUnsupportedType(t *testing.T) {
 		}
 	})
 }
+
+// retainedJSON keeps the input of its method without copying it, as some programs do although they should not.
+type retainedJSON []byte
+
+func (r *retainedJSON) UnmarshalJSON(b []byte) error {
+	*r = b
+	return nil
+}
+
+func TestReplyThatAnUnmarshalMethodRetainsIsNotOverwritten(t *testing.T) {
+	simulate(t, func(t *testing.T, c *parleytest.Cluster) {
+		mux := parley.NewMux()
+		parley.Handle(mux, "repeat", func(_ context.Context, _ parley.Message, letter string) (string, error) {
+			return strings.Repeat(letter, 20<<10), nil
+		})
+		c.Start(parley.Config{Name: "a", Handler: mux})
+		b := c.Start(parley.Config{Name: "b"})
+		c.Converge()
+
+		replies := make(map[string]retainedJSON)
+		for letter := range strings.SplitSeq("abcdef", "") {
+			reply, err := parley.Ask[retainedJSON](t.Context(), b, "a", "repeat", letter)
+			must(t, err)
+			replies[letter] = reply
+		}
+		for letter, reply := range replies {
+			if bytes.Count(reply, []byte(letter)) != 20<<10 {
+				t.Errorf("the reply for %q now starts with %s", letter, reply[:4])
+			}
+		}
+	})
+}
