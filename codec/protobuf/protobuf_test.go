@@ -34,7 +34,7 @@ func TestUnknownFieldsAreAccepted(t *testing.T) {
 }
 
 func TestJSONIsRejected(t *testing.T) {
-	// The last two are well-formed protobuf, with an unknown field.
+	// The last two also parse as protobuf messages that have one unknown field.
 	for _, body := range []string{`{"value":"tea"}`, `{}`, `[1]`, `"tea"`, `7`, `null`, `80`, `"#` + strings.Repeat("x", '#'-1) + `"`} {
 		err := protobuf.Codec{}.Unmarshal([]byte(body), new(wrapperspb.StringValue))
 		if err == nil || !strings.Contains(err.Error(), "is JSON") {
