@@ -76,7 +76,7 @@ func (n *Node) ReloadIdentity() error {
 	_, err := n.identity.Reload()
 	n.revocations.restore()
 	// Check even if Reload found no change, because a concurrent reload may not have been enforced yet.
-	n.verifier.checkCertificates()
+	n.enforcer.checkCertificates()
 	return err
 }
 
@@ -89,7 +89,7 @@ func (n *Node) Warnings() []identity.Warning {
 	switch {
 	case n.identity != nil:
 		return slices.Concat(n.identity.Warnings(), n.revocations.warnings(), n.Keys().warnings())
-	case n.Keys() != nil && !n.transport.Bound.Addr().IsLoopback() && len(n.record(n.key).Services) > 0:
+	case n.Keys() != nil && !n.transport.Bound.Addr().IsLoopback() && len(n.roster.Self().Services) > 0:
 		return []identity.Warning{keyAlone}
 	}
 	return nil
@@ -103,7 +103,7 @@ var keyAlone = identity.Warning{
 // Rejections returns the members whose certificates are no longer valid, followed by the 32 most recent peers
 // that failed authentication on the gossip port.
 func (n *Node) Rejections() (all []Rejection) {
-	for _, r := range n.records() {
+	for _, r := range n.roster.Sorted() {
 		if err := n.verifier.whyInvalid(r); err != nil {
 			all = append(all, Rejection{
 				Addr:   r.Addr.String(),
@@ -176,7 +176,7 @@ func (n *Node) PublishRevocations(ctx context.Context, signed []byte) (map[strin
 	if err != nil {
 		return nil, fmt.Errorf("cluster: %s: %w", op, err)
 	}
-	if errors.Is(certificateError(n.identity, n.record(n.key)), identity.ErrRevoked) {
+	if errors.Is(n.roster.CertificateError(n.roster.Self()), identity.ErrRevoked) {
 		n.sharing.Flush(ctx)
 		return nil, fmt.Errorf("cluster: %s: %s sent the list, but cannot check which nodes have it because %w itself; "+
 			"publish it again through another node or identity", op, n.name, identity.ErrRevoked)
@@ -247,6 +247,6 @@ func (s seedNetwork) Dial(ctx context.Context, to trust.Contact) (net.Conn, erro
 // AllowsMember reports whether name is a live member, and this node's policy allows that member to send the
 // given kind of message on topic.
 func (a nodeAPI) AllowsMember(name, kind, topic string) bool {
-	r := a.current(name)
+	r := a.roster.Current(name)
 	return r.Alive() && a.permits(r, func(p *identity.Peer) bool { return a.identity.Allows(p, kind, topic) })
 }

@@ -2,39 +2,50 @@ package cluster
 
 import (
 	"bytes"
-	"context"
 	"errors"
-	"fmt"
-	"log/slog"
-	"net"
 	"time"
 
-	"github.com/parley-mesh/parley/cluster/internal/control"
-	"github.com/parley-mesh/parley/cluster/internal/mlnet"
+	"github.com/parley-mesh/parley/cluster/internal/home"
+	"github.com/parley-mesh/parley/cluster/internal/liveness"
+	"github.com/parley-mesh/parley/cluster/internal/part"
+	"github.com/parley-mesh/parley/cluster/internal/presence"
 	"github.com/parley-mesh/parley/cluster/internal/roster"
-	"github.com/parley-mesh/parley/cluster/internal/wire"
+	"github.com/parley-mesh/parley/cluster/internal/self"
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/auth/charter"
+	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/friend"
 )
 
 // This file enforces identity changes and certificate expiry on the member list and on open connections.
 
-const reloadInterval = 10 * time.Second
+// enforcer applies the current identity to this node's record, the member list and the open connections.
+type enforcer struct {
+	*core
+	verifier  *verifier
+	publisher *self.Publisher
+	liveness  *liveness.Source
+	presence  *presence.Tracker
+	home      *home.Server
+	sharing   *sharing
 
-func (v *verifier) watchIdentity() {
-	n := v.node
-	interval := reloadInterval
+	checking     await.Mutex // held by checkCertificates; guards this block
+	checkedTrust trustState
+	checkedAt    time.Time
+}
+
+func (n *Node) watchIdentity() {
+	interval := part.ReloadInterval
 	if n.settings.wired().SharesProcess {
 		interval = time.Hour
 	}
 	for {
 		reloaded := n.identity.Changed()
 		before := versionOf(n.identity)
-		v.applyIdentity()
+		n.enforcer.applyIdentity()
 		select {
 		case <-reloaded:
-		case <-time.After(n.ticker.Until(interval)):
+		case <-time.After(n.clock.Until(interval)):
 			if _, err := n.identity.Reload(); err != nil {
 				n.quiet.Warn("cannot reload the identity; keeping the current one", "identity", n.identity.Dir(), "err", err)
 			}
@@ -43,9 +54,8 @@ func (v *verifier) watchIdentity() {
 			return
 		}
 		if n.identity.Changed() != reloaded {
-			n.joiner.wakeRejoin() // a failed member may have been revoked
-			n.homes.wake()        // the policy may allow different homes
-			n.homes.beEager()
+			n.roster.RequestRejoin() // a failed member may have been revoked
+			n.leaf.NoteTrustChange()
 			cert := n.identity.Certificate()
 			n.log.Info(versionOf(n.identity).changeSince(before), "identity", n.identity.Dir(), "serial", cert.SerialNumber.Text(16),
 				"until", cert.NotAfter.UTC().Format(time.RFC3339))
@@ -80,63 +90,14 @@ func (v identityVersion) changeSince(before identityVersion) string {
 	return "reloaded the identity"
 }
 
-func (v *verifier) applyIdentity() {
-	n := v.node
-	err := n.publisher.update("renew", n.publisher.refreshRecordLocked)
-	if err != nil && n.ctx.Err() == nil {
-		n.log.Error("cannot sign with the new certificate; gossip keeps the old one", "err", err)
+func (e *enforcer) applyIdentity() {
+	err := e.publisher.Update("renew", e.publisher.RefreshRecordLocked)
+	if err != nil && e.ctx.Err() == nil {
+		e.log.Error("cannot sign with the new certificate; gossip keeps the old one", "err", err)
 	}
-	v.checkCertificates()
-	n.presence.listAgainAfterNewCharter()
-	n.homeServer.retireAsHome()
-}
-
-// A trustState identifies the identity's contents and a span of time in which no certificate expires. A check of a
-// certificate or of the policy holds for as long as the trustState from before the check is current.
-type trustState struct {
-	changed <-chan struct{}
-	period  uint64
-}
-
-func trustStateOf(id *identity.Identity) trustState {
-	if id == nil {
-		return trustState{}
-	}
-	return trustState{id.Changed(), friend.Of(id).Period()}
-}
-
-type verifiedPeer struct {
-	peer  *identity.Peer
-	trust trustState
-}
-
-// certifiedPeer returns the peer in r's certificate, which it verifies once for each trustState.
-func certifiedPeer(id *identity.Identity, r *roster.Record) (*identity.Peer, error) {
-	trust := trustStateOf(id)
-	if v, ok := r.Verified.Load().(verifiedPeer); ok && v.trust == trust {
-		return v.peer, nil
-	}
-	peer, err := friend.Of(id).Sealer(r.Seal)
-	if err == nil {
-		r.Verified.Store(verifiedPeer{peer, trust})
-	}
-	return peer, err
-}
-
-// permits applies a rule of the policy to r, which may be nil. It may verify a certificate, so call it without n.mu.
-func (n *Node) permits(r *roster.Record, rule func(*identity.Peer) bool) bool {
-	if n.identity == nil || r == nil {
-		return n.identity == nil
-	}
-	peer, err := certifiedPeer(n.identity, r)
-	return err == nil && rule(peer)
-}
-
-func certificateError(id *identity.Identity, r *roster.Record) (err error) {
-	if r.Signed() {
-		_, err = certifiedPeer(id, r)
-	}
-	return err
+	e.checkCertificates()
+	e.presence.ListAgainAfterNewCharter()
+	e.home.Retire()
 }
 
 // maxCheckGap is the longest time between two full checks. Regular checks keep the members' certificates cached.
@@ -144,114 +105,51 @@ const maxCheckGap = 10 * time.Minute
 
 // isCheckDueLocked reports whether all records and connections must be rechecked, and if so records the start of the
 // check. A check is due after maxCheckGap, or if an identity change or the passage of time may have changed a
-// certificate's validity. v.checking is held.
-func (v *verifier) isCheckDueLocked() bool {
-	trust := trustStateOf(v.node.identity)
-	if trust == v.checkedTrust && time.Since(v.checkedAt) < maxCheckGap {
+// certificate's validity. e.checking is held.
+func (e *enforcer) isCheckDueLocked() bool {
+	trust := trustStateOf(e.identity)
+	if trust == e.checkedTrust && time.Since(e.checkedAt) < maxCheckGap {
 		return false
 	}
-	v.checkedTrust, v.checkedAt = trust, time.Now()
+	e.checkedTrust, e.checkedAt = trust, time.Now()
 	return true
 }
 
 // checkCertificates marks members with expired or revoked certificates as failed, and rechecks the liveness of
 // members whose certificates are valid again. It also closes connections that are no longer authorized.
-func (v *verifier) checkCertificates() {
-	n := v.node
-	n.sharing.Invalidate() // the revocation lists or the certificate register may have changed
-	v.checking.Lock()
-	defer v.checking.Unlock()
-	if !v.isCheckDueLocked() {
+func (e *enforcer) checkCertificates() {
+	e.sharing.Invalidate() // the revocation lists or the certificate register may have changed
+	e.checking.Lock()
+	defer e.checking.Unlock()
+	if !e.isCheckDueLocked() {
 		return
 	}
-	n.view.noteChange() // wake the member list's watchers, because the policy may have changed
-	v.checkGuards()
-	for _, r := range n.collect(n.table.All) {
-		_, err := friend.Of(n.identity).Sealer(r.Seal) // unlike certifiedPeer, this keeps the certificate of a short seal cached
+	e.roster.Wake() // wake the member list's watchers, because the policy may have changed
+	e.verifier.checkGuards()
+	for _, r := range e.roster.All() {
+		_, err := friend.Of(e.identity).Sealer(r.Seal) // unlike certifiedPeer, this keeps the certificate of a short seal cached
 		switch {
-		case r.Key == n.key && err != nil:
-			n.quiet.Warn("this node's certificate is not valid, so peers reject it", "err", err)
-		case r.Key == n.key || (err == nil) == (r.CertificateErr == nil):
+		case r.Key == e.key && err != nil:
+			e.quiet.Warn("this node's certificate is not valid, so peers reject it", "err", err)
+		case r.Key == e.key || (err == nil) == (r.CertificateErr == nil):
 		default:
-			n.mu.Lock()
-			now := n.table.Get(r.Key)
+			e.roster.Lock()
+			now := e.table.Get(r.Key)
 			switch {
-			case now == nil || !bytes.Equal(now.Seal, r.Seal): // the record was removed, or replaced by one that applyLocked has checked
+			case now == nil || !bytes.Equal(now.Seal, r.Seal): // the record was removed, or replaced by one that Roster.ApplyLocked has checked
 			case err != nil && now.Alive():
-				n.storeLocked(v.withInvalidCertificate(now, err))
+				e.roster.StoreLocked(e.roster.WithInvalidCertificate(now, err))
 			case err == nil && now.CertificateErr != nil:
-				n.storeLocked(now.With(roster.Failed))
-				n.liveness.startLocked(now) // the certificate is valid again, so probe whether the node is still running
-				if n.presence.isReportedAliveLocked(now.Key) {
+				e.roster.StoreLocked(now.With(roster.Failed))
+				e.liveness.CheckLocked(now) // the certificate is valid again, so probe whether the node is still running
+				if e.presence.IsReportedAliveLocked(now.Key) {
 					// A home has already reported the node as alive and will not repeat the report, so apply it again.
-					n.presence.applyReportLocked(n.table.Get(now.Key))
+					e.presence.ApplyReportLocked(e.table.Get(now.Key))
 				}
 			}
-			n.mu.Unlock()
+			e.roster.Unlock()
 		}
 	}
-}
-
-func (v *verifier) withInvalidCertificate(r *roster.Record, err error) *roster.Record {
-	const msg = "a member's certificate is no longer valid"
-	v.node.quiet.Line(msg+r.Name, slog.LevelWarn, msg, "peer", r.Name, "err", err) // rate-limited per member, so that each revocation is logged
-	failed := r.With(roster.Failed)
-	failed.CertificateErr = fmt.Errorf("%w: %w", ErrUnproven, err)
-	return failed
-}
-
-// closer is a control connection or a relayed connection.
-type closer interface{ Close() }
-
-// guard closes conn as soon as check fails. The check runs immediately, and again after each revocation, expiry or
-// policy change, until release is called. Node.mu is not held.
-func (v *verifier) guard(conn closer, check func() error) (release func()) {
-	v.guards.Store(conn, check)
-	// Check immediately, because the identity may have changed since the caller checked conn.
-	if check() != nil {
-		conn.Close()
-	}
-	return func() { v.guards.Delete(conn) }
-}
-
-// guardControl applies guard to a control connection until its stream closes.
-func (v *verifier) guardControl(conn *control.Conn, stream *mlnet.ControlStream, check func() error) {
-	context.AfterFunc(stream.Context, v.guard(conn, check))
-}
-
-// checkGuard runs the check that guard registered for conn. It returns net.ErrClosed if there is none.
-func (v *verifier) checkGuard(conn closer) error {
-	check, guarded := v.guards.Load(conn)
-	if !guarded {
-		return net.ErrClosed
-	}
-	return check.(func() error)()
-}
-
-func (v *verifier) checkGuards() {
-	for conn, check := range v.guards.Range {
-		if check.(func() error)() != nil {
-			conn.(closer).Close()
-		}
-	}
-}
-
-// mayBeHome reports whether the policy allows r to be a home. It may verify a certificate, which is slow.
-func mayBeHome(id *identity.Identity, r *roster.Record) bool {
-	p, err := certifiedPeer(id, r)
-	return err == nil && id.MayBeHome(p)
-}
-
-// checkHome returns the peer of a control connection. It fails unless the peer's certificate is valid and the policy
-// allows the peer to be a home.
-func (v *verifier) checkHome(stream *mlnet.ControlStream) (*identity.Peer, error) {
-	n := v.node
-	home, err := n.identity.Peer(stream.TLS)
-	if err == nil && !n.identity.MayBeHome(home) {
-		text := fmt.Sprintf("the policy of %s does not let %s be a home", n.name, home.Name)
-		err = &refusedError{wire.Refusal{Cause: wire.RefusedPermanently, Text: text}}
-	}
-	return home, err
 }
 
 // revokedRetention is how long a revoked member stays in the member list.
@@ -259,32 +157,29 @@ const revokedRetention = 30 * time.Second
 
 // unlistRevoked removes revoked members from the member list after revokedRetention. It also marks members as revoked
 // if they had already failed before their revocation.
-func (v *verifier) unlistRevoked() {
-	n := v.node
-	if n.identity == nil {
+func (e *enforcer) unlistRevoked() {
+	if e.identity == nil {
 		return
 	}
-	for _, r := range n.collect(n.table.Listed) {
+	for _, r := range e.roster.Listed() {
 		due := time.Since(r.Since) >= revokedRetention
-		if r.Status != roster.Failed || isRevoked(r) && !due {
+		if r.Status != roster.Failed || r.IsRevoked() && !due {
 			continue
 		}
-		err := certificateError(v.node.identity, r)
+		err := e.roster.CertificateError(r)
 		if !errors.Is(err, identity.ErrRevoked) {
 			continue
 		}
 		revoked := new(*r)
-		if !isRevoked(r) {
-			revoked = v.withInvalidCertificate(r, err)
+		if !r.IsRevoked() {
+			revoked = e.roster.WithInvalidCertificate(r, err)
 		}
 		revoked.Since, revoked.Forgotten = r.Since, due
-		n.mu.Lock()
+		e.roster.Lock()
 		// If the record changed while its certificate was checked, the next call handles it.
-		if n.table.Get(r.Key) == r {
-			n.storeLocked(revoked)
+		if e.table.Get(r.Key) == r {
+			e.roster.StoreLocked(revoked)
 		}
-		n.mu.Unlock()
+		e.roster.Unlock()
 	}
 }
-
-func isRevoked(r *roster.Record) bool { return errors.Is(r.CertificateErr, identity.ErrRevoked) }

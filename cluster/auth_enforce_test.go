@@ -32,11 +32,11 @@ func changeIdentity(t testing.TB, id *identity.Identity, file, text string) {
 func TestCertificateIsVerifiedOnce(t *testing.T) {
 	w := newPKI(t)
 	id, r := w.security(t, "a", pki.Leaf{}).Identity, w.record(t, "b", pki.Leaf{})
-	must(t, certificateError(id, r))
+	must(t, (certificates{id}).CertificateError(r))
 
 	r.Seal = []byte("a second verification would fail")
-	must(t, certificateError(id, r))
-	must(t, certificateError(id, r.With(roster.Failed)))
+	must(t, (certificates{id}).CertificateError(r))
+	must(t, (certificates{id}).CertificateError(r.With(roster.Failed)))
 }
 
 func TestVerifiedCertificateIsRevokedAndExpiresImmediately(t *testing.T) {
@@ -45,7 +45,7 @@ func TestVerifiedCertificateIsRevokedAndExpiresImmediately(t *testing.T) {
 		id, r := w.security(t, "a", pki.Leaf{}).Identity, w.record(t, "b", pki.Leaf{Lifetime: time.Minute})
 		check := func(when string, want error) {
 			t.Helper()
-			if err := certificateError(id, r); !errors.Is(err, want) {
+			if err := (certificates{id}).CertificateError(r); !errors.Is(err, want) {
 				t.Errorf("%s: got %v, want %v", when, err, want)
 			}
 		}

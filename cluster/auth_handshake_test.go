@@ -241,7 +241,7 @@ func TestKeysAreReplacedUnderTraffic(t *testing.T) {
 						return
 					default:
 					}
-					if err := n.joiner.exchange(testContext(t), next.transport.Advertise); err != nil {
+					if err := n.exchanges.exchange(testContext(t), next.transport.Advertise); err != nil {
 						t.Errorf("state exchange between %s and %s: %v", n.Name(), next.Name(), err)
 						return
 					}

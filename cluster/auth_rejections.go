@@ -12,9 +12,9 @@ import (
 
 	"github.com/parley-mesh/parley/cluster/internal/mlnet"
 	"github.com/parley-mesh/parley/cluster/internal/roster"
-	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/auth/charter"
+	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/net/middlebox"
 )
@@ -51,26 +51,12 @@ type listedRejection struct {
 	identityChanged <-chan struct{} // closed when this node's identity changes; nil without an identity
 }
 
-func (r listedRejection) isOutdated() bool {
-	select {
-	case <-r.identityChanged:
-		return true
-	default:
-		return false
-	}
-}
-
 func (v *verifier) noteRejection(peer net.Addr, err error) {
-	n := v.node
-	if tooOld, ok := err.(*wire.TooOldError); ok {
-		n.refuseTooOld(tooOld)
-		return
-	}
 	handshake, inHandshake := err.(*mlnet.HandshakeError)
 	if inHandshake {
 		err = handshake.Err
 	}
-	s := &n.stats.Strangers
+	s := &v.stats.Strangers
 	what, counter, r := "foreign stream", &s.ForeignStreams, Rejection{}
 	rejected, certified := errors.AsType[*identity.PeerError](err)
 	switch {
@@ -81,13 +67,13 @@ func (v *verifier) noteRejection(peer net.Addr, err error) {
 	case err == mlnet.ErrForeignPacket:
 		what, counter, r.Cause = "foreign packet", &s.ForeignPackets, CauseOtherKey
 	case peer.Network() == "udp":
-		what, counter = "packet", &n.stats.PacketsRefused
+		what, counter = "packet", &v.stats.PacketsRefused
 	case err == mlnet.ErrHandshakes:
 		what, counter = "surplus stream", &s.SurplusStreams
 	case err == mlnet.ErrSilentPeer, mlnet.IsPeerClosed(err):
 		what, counter = "mute stream", &s.MuteStreams
 	case !inHandshake:
-		what, counter = "stream", &n.stats.StreamsRefused
+		what, counter = "stream", &v.stats.StreamsRefused
 	case err == mlnet.ErrPlainStream:
 		what, counter, r.Cause = "plain stream", &s.PlainStreams, CauseNoKey
 	case err == mlnet.ErrTLSStream:
@@ -112,12 +98,12 @@ func (v *verifier) noteRejection(peer net.Addr, err error) {
 	case errors.Is(err, mlnet.ErrForeignKey):
 		r.Cause = CauseOtherKey
 	}
-	n.count(counter)
+	v.count(counter)
 	if err == mlnet.ErrForeignPacket {
-		n.Keys().notifyWatchers()
+		v.settings.keys.notifyWatchers()
 	}
 	if err == mlnet.ErrNoMember || err == mlnet.ErrNoCookie || mlnet.IsPeerClosed(err) { // typical of port scanners and health checks
-		n.quiet.Debug("dropped a "+what+" at the gossip port", "peer", peer.String(), "err", err)
+		v.quiet.Debug("dropped a "+what+" at the gossip port", "peer", peer.String(), "err", err)
 		return
 	}
 	if r.Cause != "" {
@@ -125,19 +111,16 @@ func (v *verifier) noteRejection(peer net.Addr, err error) {
 		v.listRejection(r)
 	}
 	if r.Cause == CauseOwnCertificate { // the peer rejected this node, not the reverse
-		n.quiet.Warn("connection from a peer failed at the gossip port", "from", peer.String(), "err", err)
+		v.quiet.Warn("connection from a peer failed at the gossip port", "from", peer.String(), "err", err)
 		return
 	}
-	n.quiet.Warn("rejected a "+what+" at the gossip port", "from", peer.String(), "err", err)
+	v.quiet.Warn("rejected a "+what+" at the gossip port", "from", peer.String(), "err", err)
 }
 
 func (v *verifier) listRejection(r Rejection) {
 	r.Last = time.Now()
 	r.First = r.Last
-	var changed <-chan struct{}
-	if id := v.node.identity; id != nil {
-		changed = id.Changed()
-	}
+	changed := v.roster.TrustChanged()
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	same := func(o listedRejection) bool { return o.Addr == r.Addr && o.Name == r.Name && o.Cause == r.Cause }
@@ -175,7 +158,7 @@ func (v *verifier) noteProven(peer net.Addr, cert *x509.Certificate) {
 	if err != nil {
 		return
 	}
-	if r := v.lastRefusal.Load(); r != nil && time.Since(r.Time) > refusalRepeats && v.node.isLeaf() {
+	if r := v.lastRefusal.Load(); r != nil && time.Since(r.Time) > refusalRepeats && v.roster.IsLeaf() {
 		// A successful outgoing connection normally clears lastRefusal. A leaf that rejects its home's certificate
 		// never completes such a connection, so clear the stale refusal here too.
 		v.lastRefusal.CompareAndSwap(r, nil)
@@ -194,7 +177,7 @@ func (v *verifier) noteProven(peer net.Addr, cert *x509.Certificate) {
 // does not reflect an expiry or revocation that happened while the leaf was down.
 func (v *verifier) whyInvalid(r *roster.Record) error {
 	if r.CertificateErr == nil && r.Leaf && r.Status == roster.Failed {
-		return certificateError(v.node.identity, r)
+		return v.roster.CertificateError(r)
 	}
 	return r.CertificateErr
 }
@@ -203,7 +186,7 @@ func (v *verifier) latestRejections() (all []Rejection) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	for _, r := range v.rejections {
-		r.Ended = r.Ended || r.isOutdated()
+		r.Ended = r.Ended || await.IsClosed(r.identityChanged)
 		all = append(all, r.Rejection)
 	}
 	return all
@@ -227,7 +210,7 @@ type certificateRefusal struct {
 // noteRefusal records that the peer at addr has rejected certificate. session, which may be nil, proves who the peer is.
 func (v *verifier) noteRefusal(addr netip.AddrPort, session *tls.ConnectionState, certificate []byte, err *CertificateError) {
 	r := &certificateRefusal{Refusal{Node: addr.String(), Time: time.Now(), Reason: err.Reason, Remedy: err.Remedy}, certificate, session}
-	members := v.node.gossipers()
+	members := v.roster.Gossipers()
 	refusals := make(map[netip.AddrPort]*certificateRefusal)
 	v.mu.Lock()
 	for _, other := range members {
@@ -243,18 +226,18 @@ func (v *verifier) noteRefusal(addr netip.AddrPort, session *tls.ConnectionState
 	if v.witnessIn(session) != "" {
 		v.witnessRefusal.Store(r)
 	}
-	v.node.view.noteChange()
+	v.roster.Wake()
 }
 
 func (v *verifier) noteAccepted() {
 	if v.lastRefusal.Swap(nil) != nil {
-		v.node.view.noteChange()
+		v.roster.Wake()
 	}
 }
 
 func (v *verifier) refusal() Refusal {
 	r := v.lastRefusal.Load()
-	if r == nil || !bytes.Equal(r.certificate, v.node.certificate()) {
+	if r == nil || !bytes.Equal(r.certificate, v.certificate()) {
 		return Refusal{}
 	}
 	return r.Refusal
@@ -266,7 +249,7 @@ func (v *verifier) witnessIn(session *tls.ConnectionState) string {
 	if session == nil {
 		return ""
 	}
-	id := v.node.identity
+	id := v.identity
 	peer, err := id.Peer(session)
 	state := friend.Of(id).Charter.State()
 	if err != nil || state.Exists() && !state.Issues(charter.KeyOf(session.PeerCertificates[0].PublicKey)) {
@@ -287,7 +270,7 @@ func (a nodeAPI) WitnessRefusal() Refusal {
 	if refusal.Node = v.witnessIn(r.session); refusal.Node == "" {
 		return Refusal{}
 	}
-	if witness := a.current(refusal.Node); witness.Alive() {
+	if witness := a.roster.Current(refusal.Node); witness.Alive() {
 		if witness.Since.After(r.Time) {
 			v.witnessRefusal.CompareAndSwap(r, nil) // a later failure of the witness must not revive its refusal
 		}
@@ -304,13 +287,13 @@ func (a nodeAPI) MajorityRefusal() Refusal {
 	n.verifier.mu.Lock()
 	refusals := n.verifier.refusals // safe to read after unlocking, because noteRefusal never modifies a stored map
 	n.verifier.mu.Unlock()
-	if refusals == nil || n.isLeaf() {
+	if refusals == nil || n.roster.IsLeaf() {
 		return Refusal{}
 	}
 	alive := 0
 	var most Refusal
 	votes := make(map[string]int)
-	for _, m := range n.gossipers() {
+	for _, m := range n.roster.Gossipers() {
 		switch r := refusals[m.Addr]; {
 		case m.Alive():
 			alive++

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/hashicorp/memberlist"
+	"github.com/parley-mesh/parley/cluster/internal/part"
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/auth/pki"
@@ -133,7 +134,7 @@ func TestConnectionsAreCheckedOnlyWhenTheirVerdictCanChange(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newPKI(t)
 		n := w.start(t, "a")
-		time.Sleep(reloadInterval)
+		time.Sleep(part.ReloadInterval)
 		brief := w.security(t, "brief", pki.Leaf{Lifetime: 2 * time.Minute}).Identity.Certificate()
 		var checks atomic.Int64
 		var closed atomic.Bool
@@ -146,7 +147,7 @@ func TestConnectionsAreCheckedOnlyWhenTheirVerdictCanChange(t *testing.T) {
 		if checks.Load() != 1 || closed.Load() {
 			t.Errorf("got %d checks while nothing changed, want 1 and an open connection", checks.Load())
 		}
-		time.Sleep(time.Until(brief.NotAfter) + reloadInterval + time.Second)
+		time.Sleep(time.Until(brief.NotAfter) + part.ReloadInterval + time.Second)
 		if !closed.Load() {
 			t.Error("the connection is still open after its certificate expired")
 		}

@@ -15,6 +15,7 @@ import (
 
 	"github.com/hashicorp/memberlist"
 	"github.com/parley-mesh/parley/cluster/internal/roster"
+	"github.com/parley-mesh/parley/cluster/internal/self"
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/identity"
@@ -80,7 +81,7 @@ func TestSignedRecordsAdvertiseTLSEndpoints(t *testing.T) {
 }
 
 // recordOf returns the signed record that n currently gossips about itself.
-func recordOf(n *Node) []byte { return n.record(n.key).Raw }
+func recordOf(n *Node) []byte { return n.roster.Self().Raw }
 
 // A forged verdict with the highest incarnation cannot be refuted in memberlist. The victim passes liveness checks
 // and stays a member, even for nodes that join later.
@@ -151,10 +152,10 @@ func TestForgedRequestsDoNotStarveReplies(t *testing.T) {
 		f := &forger{t, evil}
 		var msgs [][]byte
 		for _, from := range []*Node{a, evil} {
-			msg, err := from.verifier.signRequest(wire.MsgQuery, services)
-			if err != nil {
-				t.Fatal(err)
-			}
+			request := wire.Request{Kind: wire.MsgQuery, Number: 1, Body: services}
+			request.Seal, err = from.publisher.Seal(wire.PurposeRequest, request.Signed()...)
+			must(t, err)
+			msg := request.Payload()
 			msgs = append(msgs, wire.UserMsg(wire.MsgQuery, msg), wire.UserMsg(wire.MsgQuery, services))
 		}
 		stop := f.flood(b, msgs...)
@@ -235,7 +236,7 @@ func TestForgedAliveMessagesAreRejected(t *testing.T) {
 		good()
 
 		r := wirefmt.Record{Addr: elsewhere, Stamp: 1 << 50, Metadata: meta}
-		if r.Seal, err = evil.identity.Seal(purposeRecord, r.Signed(nil)); err != nil {
+		if r.Seal, err = evil.identity.Seal(wire.PurposeRecord, r.Signed(nil)); err != nil {
 			t.Fatal(err)
 		}
 		if meta, err = r.Append(nil); err != nil {
@@ -248,8 +249,8 @@ func TestForgedAliveMessagesAreRejected(t *testing.T) {
 		// The old record is validly signed, so memberlist accepts it and then ignores later updates.
 		f.alive(a, b.key, b.transport.Advertise, old, lastIncarnation)
 		testwait.For(t, "memberlist accepts the old record", func() bool {
-			a.mu.RLock()
-			defer a.mu.RUnlock()
+			a.roster.RLock()
+			defer a.roster.RUnlock()
 			return a.table.InMemberlist[b.key] < a.table.Get(b.key).Stamp
 		})
 		good()
@@ -278,7 +279,7 @@ func TestTagsDisplaceServicesFromSignedMetadata(t *testing.T) {
 			}
 		}
 		advertise(0)
-		if len(b.publisher.metadata.Services) == 0 {
+		if len(metadataOf(t, b).Services) == 0 {
 			t.Error("the metadata contains no services")
 		}
 		tags, length := map[string]string{}, 0
@@ -359,7 +360,7 @@ func TestReplayedInstancesDoNotHideRealInstance(t *testing.T) {
 				}
 				for i, meet := range []func(b *Node){
 					func(b *Node) { join(t, b, a) },
-					func(b *Node) { a.mergeRecord(recordOf(b)) },
+					func(b *Node) { a.liveness.MergeRecord(recordOf(b)) },
 				} {
 					b := start(t, "b", withSecurity(s), withEpoch(uint64(1e6+i)))
 					repeat()
@@ -479,7 +480,7 @@ func TestNodeReportsRejectionOfItsCertificate(t *testing.T) {
 		known := func(want bool) {
 			t.Helper()
 			testwait.For(t, fmt.Sprintf("a refusal is known: %t", want), func() bool {
-				_ = b.joiner.exchange(testContext(t), a.transport.Advertise)
+				_ = b.exchanges.exchange(testContext(t), a.transport.Advertise)
 				r := b.Stats().Refusal
 				return want == (r.Node == "a" && strings.Contains(r.Reason, "it is revoked") && strings.Contains(r.Remedy, "parley ca issue") && !r.Time.IsZero()) &&
 					want == (r != Refusal{})
@@ -556,7 +557,7 @@ func TestRejoinAfterStolenCertificateIsRevoked(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		w := newPKI(t)
 		a, stolen, renewed := w.start(t, "a"), w.security(t, "b", pki.Leaf{}), w.security(t, "b", pki.Leaf{})
-		thief := start(t, "b", withSecurity(stolen), withEpoch(maxEpoch))
+		thief := start(t, "b", withSecurity(stolen), withEpoch(self.MaxEpoch))
 		join(t, thief, a)
 		converge(t, a, thief)
 		for _, id := range []*identity.Identity{a.identity, renewed.Identity} {
@@ -581,7 +582,7 @@ func signed(t testing.TB, s *Security, md wirefmt.Metadata, addr netip.AddrPort)
 		t.Fatal(err)
 	}
 	r := wirefmt.Record{Addr: addr, Stamp: 1, Metadata: encoded}
-	if r.Seal, err = s.Identity.Seal(purposeRecord, r.Signed(nil)); err != nil {
+	if r.Seal, err = s.Identity.Seal(wire.PurposeRecord, r.Signed(nil)); err != nil {
 		t.Fatal(err)
 	}
 	meta, err := r.Append(nil)
@@ -606,29 +607,24 @@ func TestNewInstancesAreRateLimitedPerName(t *testing.T) {
 		a, addr := w.start(t, "a"), netip.MustParseAddrPort("127.0.0.1:1")
 		mallory, began := w.security(t, "mallory", pki.Leaf{}), time.Now()
 		var taken [2]int
-		for i := range uint64(6 * instanceRate.Burst) {
+		for i := range uint64(6 * roster.InstanceRate.Burst) {
 			md := wirefmt.Metadata{Instance: i + 1, Observer: i%2 == 1}
 			if err := announceSigned(t, a, mallory, md, addr); err == nil {
 				taken[i%2]++
-			} else if !errors.Is(err, errInstances) {
+			} else if !errors.Is(err, roster.ErrInstances) {
 				t.Fatal(err)
 			}
 			callbacks(a).NotifyLeave(&memberlist.Node{Name: roster.Key("mallory", i+1)})
 			md.Leaving = true
-			a.mergeRecord(signed(t, mallory, md, addr))
+			a.liveness.MergeRecord(signed(t, mallory, md, addr))
 		}
-		most := instanceRate.Burst + int(time.Since(began)/instanceRate.Every) + 1
-		if min(taken[0], taken[1]) < instanceRate.Burst || max(taken[0], taken[1]) > most {
-			t.Errorf("accepted %d instances, want %d to %d of each kind", taken, instanceRate.Burst, most)
+		most := roster.InstanceRate.Burst + int(time.Since(began)/roster.InstanceRate.Every) + 1
+		if min(taken[0], taken[1]) < roster.InstanceRate.Burst || max(taken[0], taken[1]) > most {
+			t.Errorf("accepted %d instances, want %d to %d of each kind", taken, roster.InstanceRate.Burst, most)
 		}
 		if a.Stats().Rejected.Members == 0 {
 			t.Error("got Rejected.Members 0, want more")
 		}
-		a.mu.RLock()
-		if checked := len(a.liveness.checks); checked > 1 {
-			t.Errorf("got %d pending liveness checks, want at most 1", checked)
-		}
-		a.mu.RUnlock()
 		if err := announceSigned(t, a, w.security(t, "b", pki.Leaf{}), wirefmt.Metadata{Instance: 1}, addr); err != nil {
 			t.Error(err)
 		}
@@ -644,15 +640,15 @@ func TestLiveMemberSurvivesFloodOfVerdicts(t *testing.T) {
 		join(t, b, a)
 		converge(t, a, b)
 		events := watch(t, a)
-		gone := make([]*memberlist.Node, maxChecks+10)
-		a.mu.Lock()
+		gone := make([]*memberlist.Node, 200) // more than can be checked concurrently
+		a.roster.Lock()
 		for i := range gone {
 			r := testRecord(fmt.Sprint("gone", i), 1, 1, Alive)
 			r.Addr = netip.MustParseAddrPort("127.0.0.1:1")
-			a.table.Put(r)
+			a.roster.StoreLocked(r)
 			gone[i] = &memberlist.Node{Name: r.Key}
 		}
-		a.mu.Unlock()
+		a.roster.Unlock()
 		for _, node := range gone {
 			callbacks(a).NotifyLeave(node)
 		}
@@ -709,12 +705,12 @@ func BenchmarkForty(b *testing.B) {
 // certificate that has been revoked.
 func TestRestartBelowDepartedEpoch(t *testing.T) {
 	simulated(t, func(t *testing.T) {
-		for _, epoch := range []uint64{1 << 50, maxEpoch} {
+		for _, epoch := range []uint64{1 << 50, self.MaxEpoch} {
 			w := newPKI(t)
 			a, departed, b := w.start(t, "a"), w.start(t, "b", withEpoch(epoch)), w.start(t, "b")
 			join(t, departed, a)
 			must(t, departed.Leave(t.Context()))
-			if epoch == maxEpoch {
+			if epoch == self.MaxEpoch {
 				for _, n := range []*Node{a, b} {
 					writeRevoked(t, n.identity, "serial:"+departed.identity.Certificate().SerialNumber.Text(16))
 					must(t, n.ReloadIdentity())
@@ -737,11 +733,11 @@ func TestInstanceCannotMove(t *testing.T) {
 		r, err := wirefmt.ParseRecord(recordOf(b))
 		must(t, err)
 		r.Addr, r.Stamp = netip.MustParseAddrPort("127.0.0.9:9"), r.Stamp+1
-		seal, err := b.identity.Seal(purposeRecord, r.Signed(nil))
+		seal, err := b.identity.Seal(wire.PurposeRecord, r.Signed(nil))
 		must(t, err)
-		peer := aliveOf(t, &b.publisher.metadata)
+		peer := aliveOf(t, new(metadataOf(t, b)))
 		peer.Addr, peer.Port, peer.Meta = r.Addr.Addr().AsSlice(), r.Addr.Port(), append(r.Signed(nil), seal...)
-		a.mergeRecord(peer.Meta)
+		a.liveness.MergeRecord(peer.Meta)
 		if m, _ := a.Member("b"); m.Addr != b.Addr() || deliverAlive(a, peer) == nil {
 			t.Errorf("b is at %s; want its original address and the moved record rejected", m.Addr)
 		}

@@ -150,7 +150,7 @@ func testStalledHandshakesDoNotBlockMembers(t *testing.T) {
 		}
 		most = max(most, n.Stats().Strangers.Pending)
 		if i%1000 == 999 {
-			if err := other.joiner.exchange(testContext(t), n.transport.Advertise); err != nil {
+			if err := other.exchanges.exchange(testContext(t), n.transport.Advertise); err != nil {
 				t.Errorf("a member's state exchange failed: %v", err)
 			}
 		}

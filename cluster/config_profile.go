@@ -120,22 +120,5 @@ func (s *settings) fitMTU(bufferSize int) int {
 	return min(bufferSize, s.MTU-headersIPv6-checksumSize)
 }
 
-// The methods below return values that are fixed when a node starts. The timing type holds those that depend on cluster
-// size or load.
-
-func (s *settings) gossipInterval() time.Duration { return s.untuned.GossipInterval }
-func (s *settings) probeInterval() time.Duration  { return s.untuned.ProbeInterval }
-func (s *settings) streamTimeout() time.Duration  { return s.untuned.TCPTimeout }
-
-// shortestSuspicion returns how long a suspected member of a small cluster has to refute the suspicion. The timeout
-// grows with the cluster.
-func (s *settings) shortestSuspicion() time.Duration {
-	return time.Duration(s.untuned.SuspicionMult) * s.probeInterval()
-}
-
-// heartbeatInterval returns the heartbeat interval of control connections. A connection closes after 2.5 silent
-// intervals.
-func (s *settings) heartbeatInterval() time.Duration { return 2 * s.probeInterval() }
-
 // packetSize returns the maximum number of bytes that memberlist puts into a packet.
 func (s *settings) packetSize() int { return s.untuned.UDPBufferSize }

@@ -12,6 +12,7 @@ import (
 	"testing"
 
 	"github.com/parley-mesh/parley/cluster/internal/seeds"
+	"github.com/parley-mesh/parley/cluster/internal/self"
 	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 	"github.com/parley-mesh/parley/internal/testutil/freeport"
@@ -174,11 +175,11 @@ func TestIPv6(t *testing.T) {
 
 func TestEpochFile(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "made", "for", "it")
-	path := filepath.Join(dir, epochFile)
+	path := filepath.Join(dir, "epoch")
 	log := &recorder{}
 	next := func(now uint64) uint64 {
 		t.Helper()
-		epoch, err := nextEpoch(dir, now, log.logger(0))
+		epoch, err := self.NextEpoch(dir, now, log.logger(0))
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -4,7 +4,6 @@ import (
 	"context"
 	"crypto/x509"
 	"errors"
-	"fmt"
 	"net"
 	"slices"
 	"time"
@@ -29,7 +28,7 @@ const (
 )
 
 func (d *dialer) CheckRoute(ctx context.Context, node string, timeout time.Duration) underlay.RouteCheck {
-	r := d.node.current(node)
+	r := d.roster.Current(node)
 	if r == nil {
 		return underlay.RouteCheck{DialErr: &LookupError{Node: node, Err: ErrUnknownNode}}
 	}
@@ -55,20 +54,20 @@ func (d *dialer) authenticateOn(ctx context.Context, conn net.Conn, r *roster.Re
 	defer conn.Close()
 	// roundTrip may be too low, because a dial through a home completes before the peer is reached. Use at least the
 	// round trip to the homes.
-	limit := authTimeout + authRoundTrips*max(roundTrip, d.node.homes.roundTrip())
+	limit := authTimeout + authRoundTrips*max(roundTrip, d.conns.RoundTrip())
 	proving, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	via := func(context.Context) (net.Conn, error) { return conn, nil }
-	certificate := d.node.certificate()
+	certificate := d.certificate()
 	err := d.Transport.PingForReason(proving, via, r.Addr, r.Name, r.Key, 2*limit)
 	rejection, isRejected := errors.AsType[mlnet.RejectedError](err)
 	switch {
 	case err == nil, ctx.Err() != nil:
 		return err
 	case isRejected:
-		err = explainRejection(d.node.identity, string(rejection))
+		err = explainRejection(d.identity, string(rejection))
 		if why, ok := errors.AsType[*CertificateError](err); ok && certificate != nil {
-			d.node.verifier.noteRefusal(r.Addr, nil, certificate, why)
+			d.verifier.noteRefusal(r.Addr, nil, certificate, why)
 		}
 		return err
 	case proving.Err() != nil:
@@ -77,7 +76,7 @@ func (d *dialer) authenticateOn(ctx context.Context, conn net.Conn, r *roster.Re
 	case mlnet.IsPeerClosed(err):
 		return errors.New("the peer closed the connection")
 	}
-	return mlnet.Cause(explainHandshake(d.node.identity, err))
+	return mlnet.Cause(explainHandshake(d.identity, err))
 }
 
 // findRelay returns a relay through which r can be reached and authenticated, or "".
@@ -86,10 +85,7 @@ func (d *dialer) findRelay(ctx context.Context, r *roster.Record, timeout time.D
 	var attempts []dialrace.Attempt[net.Conn]
 	for _, relay := range relays {
 		run := func(ctx context.Context) (net.Conn, error) {
-			roundTrip := d.node.homes.roundTrip()
-			if member := d.node.current(relay); member != nil && !d.node.isLeaf() {
-				roundTrip, _ = d.Transport.RoundTrip(member.Key)
-			}
+			roundTrip := d.RoundTrip(d.roster.Current(relay))
 			ctx, cancel := context.WithTimeout(ctx, timeout+2*authRoundTrips*roundTrip)
 			defer cancel()
 			begun := time.Now()
@@ -107,58 +103,23 @@ func (d *dialer) findRelay(ctx context.Context, r *roster.Record, timeout time.D
 	return ""
 }
 
-func (d *dialer) HomeError() error {
-	n := d.node
-	n.mu.RLock()
-	defer n.mu.RUnlock()
-	if !n.homes.isHomelessLocked() {
-		return nil
-	}
-	return n.homes.latestFailureLocked()
-}
-
 func (d *dialer) Away() map[string]bool {
-	n := d.node
 	away := make(map[string]bool)
-	for _, r := range n.collect(n.table.Listed) {
-		if r.Leaf && r.Status == roster.Failed && n.verifier.whyInvalid(r) == nil {
+	for _, r := range d.roster.Listed() {
+		if r.Leaf && r.Status == roster.Failed && d.verifier.whyInvalid(r) == nil {
 			away[r.Name] = true
 		}
 	}
 	return away
 }
 
-func (d *dialer) dialForProbe(ctx context.Context, name, service string) (net.Conn, error) {
-	n := d.node
-	n.mu.RLock()
-	r := n.findLocked(name)
-	n.mu.RUnlock()
-	if service != "" || r == nil {
-		return n.DialService(ctx, name, service)
-	}
-	dial := d.Probe
-	if r.Key == n.key {
-		dial = d.dialGossip
-	}
-	conn, err := dial(ctx, r)
-	if err != nil {
-		return nil, fmt.Errorf("cluster: probe %s: %w", name, err)
-	}
-	return conn, nil
-}
-
-func (d *dialer) Forgotten(name string) bool { return d.node.isForgotten(name) }
-
 func (d *dialer) ManualCertificate(name string) (cert *x509.Certificate, expired bool) {
-	n := d.node
-	n.mu.RLock()
-	r := n.findLocked(name)
-	n.mu.RUnlock()
+	r := d.roster.Find(name)
 	if r == nil || !r.Signed() {
 		return nil, false
 	}
-	holder := friend.Of(n.identity).Charter
-	if err := certificateError(n.identity, r); err != nil {
+	holder := friend.Of(d.identity).Charter
+	if err := d.roster.CertificateError(r); err != nil {
 		// The certificate failed verification, so its kind is unknown. Report it as an expired manual certificate only
 		// if the cluster has no charter, in which case all certificates are manual.
 		return nil, errors.Is(err, identity.ErrExpired) && !holder.State().Exists()

@@ -17,7 +17,7 @@ func TestRelayLeadsOnlyToSharedPortsOfLiveMembers(t *testing.T) {
 		s.serve(s.server, "shared", 7001, true)
 		unshared := s.bystander(fmt.Sprint(s.server.address().Addr(), ":22"), s.home1)
 		request := func(to *Node, port uint16) wire.ConnectRequest {
-			r, err := s.home2.dialer.NewConnectRequest(s.home2.record(to.key), port, to.name)
+			r, err := s.home2.dialer.NewConnectRequest(s.home2.roster.Record(to.key), port, to.name)
 			must(t, err)
 			return r
 		}
@@ -54,7 +54,7 @@ func TestProbesOfAdditionalAddressBackOff(t *testing.T) {
 	withGuardSite(t, func(t *testing.T, s *guardSite) {
 		const further = "10.0.9.9:7946"
 		received := s.bystander(further, s.home1)
-		r := *s.home1.record(s.server.key)
+		r := *s.home1.roster.Record(s.server.key)
 		r.Also = []netip.Addr{netip.MustParseAddrPort(further).Addr()}
 		must(t, s.server.Close())
 		for begun := time.Now(); time.Since(begun) < 3*time.Minute; time.Sleep(200 * time.Millisecond) {

@@ -113,9 +113,7 @@
 //	…
 //	reply, err := mail.Request(ctx, "billing-2", "invoices.get", body)
 //
-// Do not use Node.SendReliable or Node.Gossip to send messages. They are internal transports that neither
-// reach the receiver's handler nor report delivery. Use the Messenger's Send or Request for one node, and
-// package [github.com/parley-mesh/parley/broadcast] for all nodes.
+// To send to all nodes, use package [github.com/parley-mesh/parley/broadcast].
 //
 // # NAT traversal and leaves
 //
@@ -156,14 +154,8 @@
 // All methods of Node are safe for concurrent use, and member lists are returned as copies. Calls that fail because the
 // node has stopped return an error that matches [ErrClosed] and net.ErrClosed.
 //
-// # Deprecated names
-//
-// Names marked Deprecated are required by the interfaces of other Parley packages. The comment of each gives
-// the alternative for applications.
-//
 // # Reading the source
 //
 // Within the library, only this package and its internal packages import hashicorp/memberlist. Start with the
-// components of a Node in node.go, continue with gossip_memberlist.go, member_self.go and member_liveness.go, and see
-// reach.go for leaves.
+// list of a Node's parts in node_parts.go, and continue with internal/roster and gossip_memberlist.go.
 package cluster

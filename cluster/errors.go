@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cluster/internal/dial"
+	"github.com/parley-mesh/parley/cluster/internal/mlnet"
+	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/cluster/internal/seeds"
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/protocol/wiretext"
@@ -28,11 +30,11 @@ var (
 	ErrNotFetched = await.ErrNotFetched
 
 	// ErrFailed means that the member stopped responding.
-	ErrFailed error = failedError("node has failed")
+	ErrFailed = roster.ErrFailed
 
 	// ErrUnproven means that the member's certificate has expired or was revoked; the wrapping error reports
 	// which. Like ErrFailed, it has a NodeFailed method.
-	ErrUnproven error = failedError("node's certificate is no longer valid")
+	ErrUnproven = roster.ErrUnproven
 
 	// ErrAlive means that Forget was given the name of a live member.
 	ErrAlive = errors.New("node is alive")
@@ -45,7 +47,7 @@ var (
 	ErrKeyMismatch = errors.New("does not share this node's gossip key")
 
 	// ErrHungUp means that a seed accepted the connection and closed it without a reply.
-	ErrHungUp = errors.New("closed the connection: it belongs to another cluster or user, is not a Parley node, is still starting, or is overloaded")
+	ErrHungUp = mlnet.ErrHungUp
 
 	// ErrRefused means that a seed responded, but this node does not list it as alive. For example, the seed runs
 	// a version that is too old, the seed is leaving, or MaxMembers has been reached.
@@ -73,11 +75,6 @@ type closedError struct{}
 
 func (closedError) Error() string        { return "node is closed" }
 func (closedError) Is(target error) bool { return target == net.ErrClosed }
-
-type failedError string
-
-func (e failedError) Error() string  { return string(e) }
-func (failedError) NodeFailed() bool { return true }
 
 // ConfigError reports an invalid field of [Config].
 type ConfigError struct {

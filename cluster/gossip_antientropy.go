@@ -8,45 +8,59 @@ import (
 	"net/netip"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/hashicorp/memberlist"
-
+	"github.com/parley-mesh/parley/cluster/internal/liveness"
+	"github.com/parley-mesh/parley/cluster/internal/mlnet"
 	"github.com/parley-mesh/parley/cluster/internal/pace"
+	"github.com/parley-mesh/parley/cluster/internal/part"
 	"github.com/parley-mesh/parley/cluster/internal/roster"
+	"github.com/parley-mesh/parley/cluster/internal/self"
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 )
 
-// exchangeTrips is the number of round trips allowed for a state exchange. An exchange opens up to three streams of
-// three round trips each, and the rest is a margin.
-const exchangeTrips = 12
+// exchanges performs memberlist's state exchanges, and compares member lists through probe acks to decide when one is due.
+type exchanges struct {
+	*core
+	timing    *timing
+	verifier  *verifier
+	dialer    *dialer
+	publisher *self.Publisher
+	liveness  *liveness.Source
+	port      *gossipPort
+	agreement *agreement
+
+	selfExchanges atomic.Uint64 // state exchanges that reached this node itself
+	comparison    comparison
+}
 
 // exchange performs a full state exchange (a memberlist join or push/pull) with the node at addr. On success, this node
 // has the peer's member list. The peer has also merged this node's state, unless the wait for that timed out.
-func (j *joiner) exchange(ctx context.Context, addr netip.AddrPort) error {
+func (x *exchanges) exchange(ctx context.Context, addr netip.AddrPort) error {
 	began := time.Now()
-	pushPull := func() error { return j.pushPull(ctx, addr) }
-	err := repeatStep(ctx, pushPull)
-	if err == nil && j.node.verifier.fetchCertificates(ctx, addr, began) {
-		err = repeatStep(ctx, pushPull) // repeat, because memberlist dropped the records whose certificates were missing
+	pushPull := func() error { return x.pushPull(ctx, addr) }
+	err := mlnet.RepeatStep(ctx, pushPull)
+	if err == nil && x.verifier.fetchCertificates(ctx, addr, began) {
+		err = mlnet.RepeatStep(ctx, pushPull) // repeat, because memberlist dropped the records whose certificates were missing
 	}
 	return err
 }
 
-func (j *joiner) pushPull(ctx context.Context, addr netip.AddrPort) error {
-	n := j.node
-	n.publisher.flush()
-	ticket, end := n.transport.NewTicket(ctx, nil)
+func (x *exchanges) pushPull(ctx context.Context, addr netip.AddrPort) error {
+	x.publisher.Flush()
+	ticket, end := x.transport.NewTicket(ctx, nil)
 	defer end()
-	certificate := n.certificate()
-	withSelf := j.selfExchanges.Load()
-	_, err := n.ml.Join([]string{ticket.Name + "/" + addr.String()})
+	certificate := x.certificate()
+	withSelf := x.selfExchanges.Load()
+	_, err := x.ml.Join([]string{ticket.Name + "/" + addr.String()})
 	if err == nil {
 		// Wait until the peer has merged this node's state. memberlist replies first, then merges, then closes the
 		// connection.
-		_ = ticket.AwaitClose(n.settings.profile.retryDial)
-		if j.selfExchanges.Load() != withSelf {
-			return errLoopedBack
+		_ = ticket.AwaitClose(x.settings.profile.retryDial)
+		if x.selfExchanges.Load() != withSelf {
+			return mlnet.ErrLoopedBack
 		}
 		return nil
 	}
@@ -56,9 +70,9 @@ func (j *joiner) pushPull(ctx context.Context, addr netip.AddrPort) error {
 	if tooOld, ok := errors.AsType[*wire.TooOldError](ticket.ReadErr()); ok {
 		return tooOldSeedError{tooOld}
 	}
-	err = explainExchange(n.identity, explainHandshake(n.identity, ticket.DialErr), err)
+	err = explainExchange(x.identity, explainHandshake(x.identity, ticket.DialErr), err)
 	if rejected, ok := errors.AsType[*CertificateError](err); ok && ticket.DialErr == nil && certificate != nil {
-		n.verifier.noteRefusal(addr, ticket.Session(), certificate, rejected) // the dial succeeded, so the peer rejected this node, not the reverse
+		x.verifier.noteRefusal(addr, ticket.Session(), certificate, rejected) // the dial succeeded, so the peer rejected this node, not the reverse
 	}
 	return err
 }
@@ -72,21 +86,20 @@ func contextErr(ctx context.Context) error {
 	return context.Cause(ctx)
 }
 
-func (j *joiner) localState() []byte {
-	n := j.node
-	s := wire.State{From: wire.Instance{Name: n.name, ID: n.instance}, Signed: n.identity != nil}
+func (x *exchanges) localState() []byte {
+	s := wire.State{From: wire.Instance{Name: x.name, ID: x.instance}, Signed: x.identity != nil}
 	var left []*roster.Record
-	n.mu.RLock()
-	records := []*roster.Record{n.selfLocked()}
+	x.roster.RLock()
+	records := []*roster.Record{x.roster.SelfLocked()}
 	// Omit leaves, because their homes report them.
-	for r := range n.table.Gossipers() {
+	for r := range x.table.Gossipers() {
 		if r.Status == roster.Left {
 			left = append(left, r)
-		} else if s.Signed && r.Alive() && r.Key != n.key && r.Stamp > n.table.InMemberlist[r.Key] {
+		} else if s.Signed && r.Alive() && r.Key != x.key && r.Stamp > x.table.InMemberlist[r.Key] {
 			records = append(records, r) // memberlist has an older record, or none
 		}
 	}
-	n.mu.RUnlock()
+	x.roster.RUnlock()
 	slices.SortFunc(left, func(a, b *roster.Record) int { return b.Since.Compare(a.Since) })
 	records = append(records, left...)
 	if s.Signed {
@@ -102,34 +115,33 @@ func (j *joiner) localState() []byte {
 	return s.Append(nil)
 }
 
-func (j *joiner) mergeState(b []byte) {
-	n := j.node
+func (x *exchanges) mergeState(b []byte) {
 	s, err := wire.ParseState(b)
-	if err == nil && s.Signed != (n.identity != nil) {
+	if err == nil && s.Signed != (x.identity != nil) {
 		err = errUnsigned
 		if s.Signed {
 			err = errSigned
 		}
 	}
 	if err != nil {
-		n.count(&n.stats.Malformed)
-		n.quiet.Warn("rejected a peer's state", "err", err)
+		x.count(&x.stats.Malformed)
+		x.quiet.Warn("rejected a peer's state", "err", err)
 		return
 	}
-	if s.From.ID == n.instance {
+	if s.From.ID == x.instance {
 		// This node has dialed itself under another address. pushPull sees the counter change.
-		j.selfExchanges.Add(1)
+		x.selfExchanges.Add(1)
 		return
 	}
-	n.transport.NoteExchange(roster.Key(s.From.Name, s.From.ID))
-	n.verifier.noteAccepted()
+	x.transport.NoteExchange(roster.Key(s.From.Name, s.From.ID))
+	x.verifier.noteAccepted()
 	for _, id := range s.Departed {
-		n.applyGoodbye(roster.Key(id.Name, id.ID))
+		x.liveness.ApplyGoodbye(roster.Key(id.Name, id.ID))
 	}
 	for _, r := range s.Records {
-		n.mergeRecord(r)
+		x.liveness.MergeRecord(r)
 	}
-	n.port.offerTo(n.record(roster.Key(s.From.Name, s.From.ID)))
+	x.port.offerTo(x.roster.Record(roster.Key(s.From.Name, s.From.ID)))
 }
 
 // Gossip reaches each node only with high probability. When many nodes join at once, a few pairs miss each other until
@@ -157,68 +169,66 @@ type comparison struct {
 	backoff time.Duration
 }
 
-func (j *joiner) ackPayload() []byte {
-	n := j.node
-	broadcasts := n.port.digest()
-	n.mu.RLock()
-	defer n.mu.RUnlock()
-	if n.agreement.isSettled() {
-		b := binary.BigEndian.AppendUint64([]byte{ackSettled}, n.table.Digest)
+func (x *exchanges) ackPayload() []byte {
+	broadcasts := x.port.digest()
+	x.roster.RLock()
+	defer x.roster.RUnlock()
+	if x.agreement.isSettled() {
+		b := binary.BigEndian.AppendUint64([]byte{ackSettled}, x.table.Digest)
 		return binary.BigEndian.AppendUint64(b, broadcasts)
 	}
-	b := binary.BigEndian.AppendUint64([]byte{ackChanging}, n.table.Digest)
-	if n.identity != nil {
-		b = append(b, n.selfLocked().Raw...)
+	b := binary.BigEndian.AppendUint64([]byte{ackChanging}, x.table.Digest)
+	if x.identity != nil {
+		b = append(b, x.roster.SelfLocked().Raw...)
 	}
 	return b
 }
 
-func (j *joiner) handleAck(other *memberlist.Node, took time.Duration, payload []byte) {
-	n := j.node
-	n.timing.noteRoundTrip(other.Name, took)
-	j.compareAck(payload)
-	isChanging := len(payload) >= digestSize && payload[0] == ackChanging && (len(payload) > digestSize) == (n.identity != nil)
+func (x *exchanges) handleAck(other *memberlist.Node, took time.Duration, payload []byte) {
+	x.timing.noteRoundTrip(other.Name, took)
+	x.compareAck(payload)
+	isChanging := len(payload) >= digestSize && payload[0] == ackChanging && (len(payload) > digestSize) == (x.identity != nil)
 	if !isSettledAck(payload) && !isChanging {
 		return // not a Parley node, or an unknown payload type
 	}
-	if r := n.record(other.Name); r != nil && isSettledAck(payload) {
-		n.port.compare(r, binary.BigEndian.Uint64(payload[digestSize:]))
+	if r := x.roster.Record(other.Name); r != nil && isSettledAck(payload) {
+		x.port.compare(r, binary.BigEndian.Uint64(payload[digestSize:]))
 	}
-	if isChanging && n.identity != nil {
+	if isChanging && x.identity != nil {
 		// The ack carries the peer's record, in case gossip has not delivered it.
-		n.mergeRecord(payload[digestSize:])
+		x.liveness.MergeRecord(payload[digestSize:])
 	}
-	n.mu.RLock()
-	same := n.table.Digest == binary.BigEndian.Uint64(payload[1:digestSize])
-	n.mu.RUnlock()
+	x.roster.RLock()
+	same := x.table.Digest == binary.BigEndian.Uint64(payload[1:digestSize])
+	x.roster.RUnlock()
 	if !same {
-		n.agreement.noteChange()
+		x.agreement.noteChange()
 	}
-	if j.comparison.repairDue(same, time.Now(), j.repairDelay(), n.settings.profile.recheck) {
-		if r := n.record(other.Name); r != nil {
-			j.requestExchange(n.dialer.Addr(r))
+	if x.comparison.repairDue(same, time.Now(), x.repairDelay(), x.settings.profile.recheck) {
+		if r := x.roster.Record(other.Name); r != nil {
+			x.requestExchange(x.dialer.Addr(r))
 		}
 	}
 }
 
-func (j *joiner) handleLateAck(key string, took time.Duration, payload []byte) {
-	j.node.timing.noteLateAck(key, took)
-	j.compareAck(payload)
+func (x *exchanges) handleLateAck(key string, took time.Duration, payload []byte) {
+	x.timing.noteLateAck(key, took)
+	x.compareAck(payload)
 }
 
-func (j *joiner) compareAck(payload []byte) {
-	if isSettledAck(payload) && bytes.HasPrefix(j.ackPayload(), payload[:digestSize]) {
-		j.node.agreement.note(allAgree)
+func (x *exchanges) compareAck(payload []byte) {
+	if isSettledAck(payload) && bytes.HasPrefix(x.ackPayload(), payload[:digestSize]) {
+		x.agreement.note(allAgree)
 	} else {
-		j.node.agreement.note(mayDiffer)
+		x.agreement.note(mayDiffer)
 	}
 }
 
 // needsExchange reports whether to run a periodic state exchange. It must be called exactly once for each exchange that
 // is due. Exchanges continue while a peer rejects this node's certificate, because only a handshake shows that the
 // rejection has ended.
-func (j *joiner) needsExchange() bool {
-	return j.node.agreement.needsExchange() || j.node.verifier.refusal().Node != ""
+func (x *exchanges) needsExchange() bool {
+	return x.agreement.needsExchange() || x.verifier.refusal().Node != ""
 }
 
 func isSettledAck(payload []byte) bool {
@@ -226,8 +236,8 @@ func isSettledAck(payload []byte) bool {
 }
 
 // repairDelay returns how long gossip may take to converge before a mismatch triggers a repair.
-func (j *joiner) repairDelay() time.Duration {
-	return j.node.timing.scaled(digestIntervals * j.node.settings.gossipInterval())
+func (x *exchanges) repairDelay() time.Duration {
+	return x.clock.Scaled(digestIntervals * x.clock.Gossip)
 }
 
 // repairDue records the result of a digest comparison, and reports whether to exchange states now. A repair needs two
@@ -260,18 +270,6 @@ func (c *comparison) repairDue(same bool, now time.Time, delay, maxBackoff time.
 	return true
 }
 
-// repair exchanges states with a member whose list differs, or that needs to refute a report of its failure.
-func (j *joiner) repair(addr netip.AddrPort) {
-	n := j.node
-	n.count(&n.stats.Repairs)
-	before := n.view.version()
-	err := j.attempt(n.ctx, addr)[0]
-	n.log.Debug("exchanged states to repair a member list", "addr", addr.String(), "err", err)
-	if n.view.version() != before {
-		j.comparison.noteHelped(time.Now().Add(j.repairDelay()))
-	}
-}
-
 func (c *comparison) noteHelped(next time.Time) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -290,7 +288,7 @@ const settleExchanges = 3
 //   - This node's or a peer's member list changed recently. The digests do not cover suspicions, refutations and
 //     goodbyes.
 type agreement struct {
-	node *Node
+	clock *part.Clock
 
 	mu       sync.Mutex
 	changed  time.Time // when the member list last changed, or differed from a peer's
@@ -314,10 +312,9 @@ func (a *agreement) noteChange() {
 }
 
 func (a *agreement) isSettled() bool {
-	t := a.node.timing
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	return time.Since(a.changed) > settleExchanges*t.exchangeInterval()
+	return time.Since(a.changed) > settleExchanges*a.clock.ExchangeInterval()
 }
 
 func (a *agreement) noteMissedAck() { a.note(mayDiffer) }

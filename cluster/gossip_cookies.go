@@ -15,31 +15,31 @@ const cookieSize = 16
 
 // cookies implements mlnet.Cookies, which explains their purpose. A packet starts with the receiver's cookie or, if the
 // sender does not know the receiver, with the sender's.
-type cookies struct{ n *Node }
+type cookies struct{ *core }
 
-func (n *Node) cookies() mlnet.Cookies {
-	if !n.settings.isUnauthenticated() {
+func newCookies(c *core) mlnet.Cookies {
+	if !c.settings.isUnauthenticated() {
 		return nil
 	}
-	return cookies{n}
+	return cookies{c}
 }
 
 func (c cookies) For(key string, addr netip.AddrPort) string {
-	r := c.n.record(key)
+	r := c.roster.Record(key)
 	if r == nil {
 		r = c.newestAt(addr)
 	}
 	if r != nil {
 		return r.Cookie
 	}
-	return c.n.settings.cookie
+	return c.settings.cookie
 }
 
 // From also accepts the empty cookie of a member that is not private. Anyone could forge that member's packets, but
 // anyone could also join through it.
 func (c cookies) From(addr netip.AddrPort) iter.Seq[string] {
 	return func(yield func(string) bool) {
-		own := c.n.settings.cookie
+		own := c.settings.cookie
 		if own != "" && !yield(own) {
 			return
 		}
@@ -51,9 +51,9 @@ func (c cookies) From(addr netip.AddrPort) iter.Seq[string] {
 }
 
 func (c cookies) HasOpenMember() bool {
-	c.n.mu.RLock()
-	defer c.n.mu.RUnlock()
-	for r := range c.n.table.All() {
+	c.roster.RLock()
+	defer c.roster.RUnlock()
+	for r := range c.table.All() {
 		if r.Alive() && r.Cookie == "" {
 			return true
 		}
@@ -66,9 +66,9 @@ func (c cookies) newestAt(addr netip.AddrPort) (newest *roster.Record) {
 	if !addr.Addr().IsLoopback() {
 		return nil
 	}
-	c.n.mu.RLock()
-	defer c.n.mu.RUnlock()
-	for r := range c.n.table.All() {
+	c.roster.RLock()
+	defer c.roster.RUnlock()
+	for r := range c.table.All() {
 		if r.Addr == addr && (newest == nil || r.Supersedes(newest)) {
 			newest = r
 		}

@@ -41,7 +41,7 @@ func TestNodesOfOneUserExchangePackets(t *testing.T) {
 			}
 		}
 	}
-	if nodes[1].record(nodes[0].key).Cookie == "" {
+	if nodes[1].roster.Record(nodes[0].key).Cookie == "" {
 		t.Error("SetTags removed the cookie")
 	}
 	if nodes[0].SetTags(map[string]string{roster.CookieTag: "chosen"}) == nil {
@@ -94,7 +94,7 @@ func TestStreamToAPrivateNodeStaysOpenUntilItIsRead(t *testing.T) {
 	nodes := startCluster(t, "sender", "receiver")
 	const streams = 200
 	for range streams {
-		must(t, nodes[0].sendStream(testContext(t), nodes[0].current("receiver"), wire.UserMsg(wire.MsgDirect, nil)))
+		must(t, nodes[0].dialer.SendStream(testContext(t), nodes[0].roster.Current("receiver"), wire.UserMsg(wire.MsgDirect, nil)))
 	}
 	if lost := nodes[1].Stats().Strangers.MuteStreams; lost > 0 {
 		t.Errorf("%d of %d streams were closed before the receiver had identified them", lost, streams)
@@ -103,13 +103,13 @@ func TestStreamToAPrivateNodeStaysOpenUntilItIsRead(t *testing.T) {
 
 func TestClusterIsOpenWhileItHasAnInsecureMember(t *testing.T) {
 	n, open := startCluster(t, "node1", "node2")[0], start(t, "open", insecure)
-	if n.cookies().HasOpenMember() {
+	if newCookies(n.core).HasOpenMember() {
 		t.Error("a cluster of private nodes counts as open")
 	}
 	join(t, open, n)
-	testwait.For(t, "the cluster is open", n.cookies().HasOpenMember)
+	testwait.For(t, "the cluster is open", newCookies(n.core).HasOpenMember)
 	must(t, open.Leave(testContext(t)))
-	testwait.For(t, "the cluster is private again", func() bool { return !n.cookies().HasOpenMember() })
+	testwait.For(t, "the cluster is private again", func() bool { return !newCookies(n.core).HasOpenMember() })
 }
 
 // The seed dials back, and hangs up immediately.

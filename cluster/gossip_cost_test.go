@@ -12,7 +12,7 @@ func BenchmarkExchange(b *testing.B) {
 			n, other := start(b, "node1", with), start(b, "node2", with)
 			join(b, n, other)
 			for b.Loop() {
-				if err := n.joiner.exchange(b.Context(), other.transport.Advertise); err != nil {
+				if err := n.exchanges.exchange(b.Context(), other.transport.Advertise); err != nil {
 					b.Fatal(err)
 				}
 			}

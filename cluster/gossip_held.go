@@ -8,7 +8,7 @@ const (
 	heldCost = 256
 )
 
-// heldGossip queues the forwarding of broadcasts to leaves while the node may have missed a revocation (Node.gate is
+// heldGossip queues the forwarding of broadcasts to leaves while the node may have missed a revocation (the gate is
 // closed). The calling goroutines cannot block instead, because they also handle membership traffic.
 type heldGossip struct {
 	mu    sync.Mutex
@@ -16,39 +16,39 @@ type heldGossip struct {
 	bytes int
 }
 
-// whenOpen runs step immediately if Node.gate is open, and otherwise defers it until the gate opens. size is the number
-// of bytes that step retains. Node.mu is not held.
-func (n *Node) whenOpen(size int, step func()) {
-	if n.gate.IsOpen() {
+// whenOpen runs step immediately if the gate is open, and otherwise defers it until the gate opens. size is the number
+// of bytes that step retains. No lock is held.
+func (p *gossipPort) whenOpen(size int, step func()) {
+	if p.gate.IsOpen() {
 		step()
 		return
 	}
-	h := &n.port.held
+	h := &p.held
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.bytes+size+heldCost > maxHeld {
-		n.count(&n.stats.GossipDropped)
-		n.quiet.Warn("gossip dropped: the buffer filled while this node was fetching revocations from other members", "bytes", maxHeld)
+		p.count(&p.stats.GossipDropped)
+		p.quiet.Warn("gossip dropped: the buffer filled while this node was fetching revocations from other members", "bytes", maxHeld)
 		return
 	}
 	h.bytes += size + heldCost
 	h.steps = append(h.steps, step)
-	if len(h.steps) == 1 && !n.spawn(n.runHeld) {
-		n.count(&n.stats.GossipDropped)
+	if len(h.steps) == 1 && !p.spawn(p.runHeld) {
+		p.count(&p.stats.GossipDropped)
 		h.steps, h.bytes = nil, 0
 	}
 }
 
-func (n *Node) runHeld() {
-	_ = n.gate.Await(n.ctx) // if the node stops first, the loop counts the steps as dropped
-	for _, step := range n.port.held.take() {
-		if n.gate.Await(n.ctx) == nil {
+func (p *gossipPort) runHeld() {
+	_ = p.gate.Await(p.ctx) // if the node stops first, the loop counts the steps as dropped
+	for _, step := range p.held.take() {
+		if p.gate.Await(p.ctx) == nil {
 			step()
 		} else {
-			n.count(&n.stats.GossipDropped)
+			p.count(&p.stats.GossipDropped)
 		}
 	}
-	n.port.OfferToLeaves() // in case the buffer was full
+	p.OfferToLeaves() // in case the buffer was full
 }
 
 func (h *heldGossip) take() []func() {

@@ -44,7 +44,7 @@ func (p *gossipPort) Write(ctx context.Context, node string, payload []byte) err
 	}
 	ctx, cancel := context.WithTimeoutCause(ctx, writeTimeout, fmt.Errorf("not written within %v", writeTimeout))
 	defer cancel()
-	if err := p.node.sendStream(ctx, r, wire.UserMsg(wire.MsgDirect, payload)); err != nil {
+	if err := p.dialer.SendStream(ctx, r, wire.UserMsg(wire.MsgDirect, payload)); err != nil {
 		return p.finish(node, &wiring.GossipCallError{Outcome: wiring.Unknown, Err: cmp.Or(contextErr(ctx), err)})
 	}
 	return p.finish(node, nil)
@@ -52,44 +52,41 @@ func (p *gossipPort) Write(ctx context.Context, node string, payload []byte) err
 
 // recipient waits while this node may have missed a revocation, and then looks up node.
 func (p *gossipPort) recipient(ctx context.Context, node string) (*roster.Record, error) {
-	n := p.node
-	if n.stopping() {
-		return nil, n.closedError("send")
+	if p.stopping() {
+		return nil, p.closedError("send")
 	}
-	if err := n.gate.Await(ctx); err != nil {
+	if err := p.gate.Await(ctx); err != nil {
 		return nil, err
 	}
-	r, err := n.liveMember(node)
-	if err == nil && n.identity != nil {
-		err = certificateError(n.identity, r) // an open link is closed only seconds after its peer's certificate has expired
+	r, err := p.lookups.liveMember(node)
+	if err == nil && p.identity != nil {
+		err = p.roster.CertificateError(r) // an open link is closed only seconds after its peer's certificate has expired
 	}
 	return r, err
 }
 
 // finish counts the result of a send to node.
 func (p *gossipPort) finish(node string, failure *wiring.GossipCallError) error {
-	n := p.node
 	if failure == nil {
-		n.count(&n.stats.ReliableSent)
+		p.count(&p.stats.ReliableSent)
 		return nil
 	}
 	failure.Node = node
-	if failure.Status == 0 && n.stopping() {
-		failure.Err = n.closedError("send")
+	if failure.Status == 0 && p.stopping() {
+		failure.Err = p.closedError("send")
 	}
-	return n.counted(&n.stats.ReliableFailed, failure)
+	return p.counted(&p.stats.ReliableFailed, failure)
 }
 
 func (p *gossipPort) dialLink(ctx context.Context, r *roster.Record) (*control.Conn, error) {
-	n := p.node
-	stream, err := n.dialer.openStreamTo(ctx, r)
+	stream, err := p.dialer.openStreamTo(ctx, r)
 	if err != nil {
 		return nil, err
 	}
 	conn := control.New(stream, stream.End, link.HeartbeatInterval, stream.RoundTrip)
 	defer context.AfterFunc(ctx, conn.Close)()
-	hello := wire.LinkHello{From: wire.Instance{Name: n.name, ID: n.instance}, To: wire.Instance{Name: r.Name, ID: r.Instance}}
-	if _, err := n.dialer.greet(ctx, conn, n.dialer.Addr(r), wire.FrameLink, hello.Append(nil), wire.FrameWelcome); err != nil {
+	hello := wire.LinkHello{From: wire.Instance{Name: p.name, ID: p.instance}, To: wire.Instance{Name: r.Name, ID: r.Instance}}
+	if _, err := p.dialer.greet(ctx, conn, p.dialer.Addr(r), wire.FrameLink, hello.Append(nil), wire.FrameWelcome); err != nil {
 		conn.Close()
 		return nil, err
 	}
@@ -99,35 +96,34 @@ func (p *gossipPort) dialLink(ctx context.Context, r *roster.Record) (*control.C
 
 // guard closes a link as soon as its peer's certificate is no longer valid.
 func (p *gossipPort) guard(conn *control.Conn, stream *mlnet.ControlStream, peer string) {
-	p.node.verifier.guardControl(conn, stream, func() error {
-		_, err := p.node.dialer.checkPeer(stream, peer)
+	p.verifier.guardControl(conn, stream, func() error {
+		_, err := p.dialer.checkPeer(stream, peer)
 		return err
 	})
 }
 
 // serveLink serves a control connection that started with FrameLink. release frees its gossip stream slot.
 func (p *gossipPort) serveLink(conn *control.Conn, stream *mlnet.ControlStream, body []byte, release func()) error {
-	n := p.node
 	hello, err := wire.ParseLinkHello(body)
 	if err != nil {
 		return err
 	}
-	if hello.To.ID != n.instance {
-		refusal := wire.Refusal{Cause: wire.RefusedTemporarily, Text: "another instance, " + n.name + ", is now at this address"}
+	if hello.To.ID != p.instance {
+		refusal := wire.Refusal{Cause: wire.RefusedTemporarily, Text: "another instance, " + p.name + ", is now at this address"}
 		return conn.Write(wire.FrameRefusal, refusal.Append(nil))
 	}
 	from := hello.From.Name
-	peer, err := n.dialer.checkPeer(stream, from)
+	peer, err := p.dialer.checkPeer(stream, from)
 	if err != nil {
 		return err
 	}
 	ctx := stream.Context
 	if peer != nil {
-		ctx = access.WithCaller(ctx, access.Caller{Receiver: n.identity, Peer: peer.String(), IsSelf: hello.From.ID == n.instance && from == n.name})
+		ctx = access.WithCaller(ctx, access.Caller{Receiver: p.identity, Peer: peer.String(), IsSelf: hello.From.ID == p.instance && from == p.name})
 	}
 	release()
 	p.guard(conn, stream, from)
-	permit := n.gate.Permit(func() error { return n.verifier.checkGuard(conn) })
+	permit := p.gate.Permit(func() error { return p.verifier.checkGuard(conn) })
 	return p.server.Serve(ctx, conn, from, func(ctx context.Context, request []byte) (wirefmt.Status, []byte) {
 		if err := permit.Await(ctx); err != nil { // waits while this node may have missed a revocation
 			return wirefmt.StatusBusy, []byte(err.Error())
@@ -139,7 +135,7 @@ func (p *gossipPort) serveLink(conn *control.Conn, stream *mlnet.ControlStream, 
 func (p *gossipPort) answer(ctx context.Context, from string, request []byte) (wirefmt.Status, []byte) {
 	c := p.consumer.Load()
 	if c == nil {
-		p.node.count(&p.node.stats.InboundIgnored)
+		p.count(&p.stats.InboundIgnored)
 		return statusNoConsumer, nil
 	}
 	reply, err := c.Answer(ctx, from, request)

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"maps"
 	"slices"
 	"strconv"
 	"sync"
@@ -92,9 +93,11 @@ func TestNodesCompareTheirDigests(t *testing.T) {
 func TestRateLimitFallsSmoothlyWithTheSize(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		n := start(t, "node1")
-		for size, want := range map[int64]float64{2: 10_000, 100: 2000, 102: 1960, 1000: 200, 50_000: 20} {
+		rates := map[int]float64{2: 10_000, 100: 2000, 102: 1960, 1000: 200, 12_000: 20}
+		for _, size := range slices.Sorted(maps.Keys(rates)) {
+			want := rates[size]
 			time.Sleep(time.Minute)
-			n.view.alive.Store(size)
+			pad(n, size)
 			var err error
 			for err == nil {
 				err = n.port.Admit(1)

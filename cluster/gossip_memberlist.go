@@ -5,25 +5,27 @@ import (
 	"time"
 
 	"github.com/hashicorp/memberlist"
-
+	"github.com/parley-mesh/parley/cluster/internal/liveness"
+	"github.com/parley-mesh/parley/cluster/internal/pace"
 	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 )
 
-// delegate implements all of memberlist's callbacks. It passes alive messages to member_table.go, which emits the
-// events. Package mlnet has already decrypted each packet and dropped duplicates of gossip that this node forwarded.
-// memberlist's Node.Name is the instance key, "name~instance". gossip_memberlist_test.go tests each rule below.
+// delegate implements all of memberlist's callbacks. It passes alive messages to package liveness. Package
+// mlnet has already decrypted each packet and dropped duplicates of gossip that this node forwarded. memberlist's
+// Node.Name is the instance key, "name~instance". gossip_memberlist_test.go tests each rule below.
 //
-// The lock order is memberlist's node lock, then Node.mu, then any other lock in this package. The exceptions, which
-// are taken first, are the locks of conflicts.resolveAll, publisher.flush, joiner.savePeers, homes.lockSeed,
-// verifier.checkCertificates, Node.finishJoin, gossipPort.Peers, Map.lockKey and the gossip consumer's callbacks.
+// The lock order is memberlist's node lock, then the roster's lock, then any other lock in this package. The
+// exceptions, which are taken first, are the locks of conflicts.resolveAll, publisher.Flush, joiner.savePeers,
+// Leaf.lockSeed, enforcer.checkCertificates, Node.finishJoin, gossipPort.Peers, Map.lockKey and the gossip consumer's
+// callbacks.
 //
 //   - NotifyAlive, NotifyJoin, NotifyUpdate and NotifyLeave run under the node lock, and so never concurrently. Their
-//     only call into memberlist is sendPacket, which does not take that lock.
+//     only call into memberlist is SendPacket, which does not take that lock.
 //   - NotifyAlive sees every alive message, from gossip and from state exchanges. If it returns nil and the message
 //     has new information, NotifyJoin or NotifyUpdate is called before the lock is released.
 //   - The other callbacks run concurrently, without the node lock. None of them may wait for the network.
-//   - Nothing calls memberlist while Node.mu is held. Node.log never blocks, so it may be used under any lock.
+//   - Nothing calls memberlist while the roster's lock is held. Node.log never blocks, so it may be used under any lock.
 //   - Callbacks about peers do not occur until Transport.Start, which is called after Node.ml is set.
 type delegate struct {
 	n        *Node
@@ -34,7 +36,7 @@ type delegate struct {
 // message.
 func (d *delegate) NotifyAlive(peer *memberlist.Node) (err error) {
 	n := d.n
-	defer n.rounds.wake()
+	defer n.rounds.Wake()
 	if peer.Name == n.key {
 		return nil // memberlist itself refutes wrong claims about this node
 	}
@@ -45,13 +47,34 @@ func (d *delegate) NotifyAlive(peer *memberlist.Node) (err error) {
 		return tooOld
 	}
 	if err == nil {
-		err = n.admit(d.admitted)
+		n.roster.Lock()
+		n.timing.tuneLocked() // called here because it needs memberlist's node lock
+		err = n.liveness.AdmitLocked(d.admitted)
+		n.roster.Unlock()
 		n.sendRejection(d.admitted, err)
 	}
-	if err != nil && err != errDeparted && err != errLeafRecord && !isUnknownCertificate(err) {
+	if err != nil && err != roster.ErrDeparted && err != liveness.ErrLeafRecord && !isUnknownCertificate(err) {
 		n.quiet.Warn("rejected a member", "peer", fmt.Sprintf("%.80q", peer.Name), "addr", peerAddr(peer).String(), "err", err)
 	}
 	return err
+}
+
+var rejectionRate = pace.Rate{Every: 40 * time.Millisecond, Burst: 1}
+
+func (n *Node) sendRejection(r *roster.Record, err error) {
+	if err == nil || err == roster.ErrDeparted || err == liveness.ErrLeafRecord || !n.limiter.Allow("rejected "+r.Name, rejectionRate) {
+		return
+	}
+	current := n.roster.Current(r.Name)
+	switch {
+	// Send the record that outranks the peer, so that the peer can raise its epoch if its clock went backward.
+	case err == roster.ErrStale && current != nil:
+		_ = n.dialer.SendPacket(r, wire.UserMsg(wire.MsgRecord, current.Raw))
+	case err == roster.ErrFull: // lets the peer log the reason
+		_ = n.dialer.SendPacket(r, wire.UserMsg(wire.MsgFull, []byte{wire.FullCluster}))
+	case err == roster.ErrInstances:
+		_ = n.dialer.SendPacket(r, wire.UserMsg(wire.MsgFull, []byte{wire.FullName}))
+	}
 }
 
 // memberlistProtocol pins the protocol version of every node, regardless of memberlist's default. A member with a
@@ -62,54 +85,35 @@ const memberlistProtocol = memberlist.ProtocolVersion2Compatible
 func (d *delegate) NotifyJoin(peer *memberlist.Node) {
 	d.NotifyUpdate(peer)
 	if peer.Name != d.n.key {
-		d.n.rounds.add(peer)
-		d.n.publisher.sendCertificate(d.admitted)
+		d.n.rounds.Add(peer)
+		d.n.publisher.SendCertificate(d.admitted)
 	}
 }
 
 func (d *delegate) NotifyUpdate(peer *memberlist.Node) {
 	n := d.n
 	if peer.Name == n.key {
-		n.publisher.notePublished(peer.Meta) // the table has the record already
+		n.publisher.NotePublished(peer.Meta) // the table has the record already
 		return
 	}
-	r := new(*d.admitted) // copy, because other goroutines read the table's records without a lock
-	r.Gossiped = true
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	n.table.InMemberlist[r.Key] = r.Stamp
-	n.liveness.stopLocked(r)
-	n.applyLocked(r)
-	n.noteGossipedLocked(r.Key)
+	n.roster.Lock()
+	defer n.roster.Unlock()
+	n.liveness.ReportAliveLocked(d.admitted)
 	n.timing.tuneLocked()
 }
 
-// noteGossipedLocked sets Record.Gossiped, which is missing from a record that first arrived by another route. n.mu is
-// held.
-func (n *Node) noteGossipedLocked(key string) {
-	if r := n.table.Get(key); r != nil && !r.Gossiped {
-		updated := *r
-		updated.Gossiped = true
-		n.table.Put(&updated)
-		n.view.advance()
-	}
-}
-
-// NotifyLeave is called when memberlist considers an instance gone, whether it left or crashed. If the instance is
-// still listed as alive, it is marked as failed unless it passes a liveness check. A graceful leave is recorded
-// separately, when its goodbye message arrives.
+// NotifyLeave is called for a graceful leave too, but that is recorded separately, when its goodbye message arrives.
 func (d *delegate) NotifyLeave(peer *memberlist.Node) {
 	n := d.n
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	delete(n.table.InMemberlist, peer.Name)
-	n.rounds.retire(peer.Name, n.table.HasLeft(peer.Name))
-	n.rounds.wake()
-	n.liveness.checkOrFailLocked(peer.Name)
+	n.roster.Lock()
+	defer n.roster.Unlock()
+	n.rounds.Retire(peer.Name, n.table.HasLeft(peer.Name))
+	n.rounds.Wake()
+	n.liveness.ReportGoneLocked(peer.Name)
 	n.timing.tuneLocked()
 }
 
-func (d *delegate) NodeMeta(int) []byte { return d.n.record(d.n.key).Raw }
+func (d *delegate) NodeMeta(int) []byte { return d.n.roster.Self().Raw }
 
 func (d *delegate) NotifyMsg(msg []byte) { d.n.handleMsg(msg) }
 
@@ -117,13 +121,13 @@ func (d *delegate) GetBroadcasts(int, int) [][]byte { return nil }
 
 // LocalState and MergeRemoteState exchange a wire.State. memberlist merges its own node list before it calls
 // MergeRemoteState.
-func (d *delegate) LocalState(bool) []byte { return d.n.joiner.localState() }
+func (d *delegate) LocalState(bool) []byte { return d.n.exchanges.localState() }
 func (d *delegate) MergeRemoteState(b []byte, _ bool) {
-	d.n.rounds.wake()
-	d.n.joiner.mergeState(b)
+	d.n.rounds.Wake()
+	d.n.exchanges.mergeState(b)
 }
 
-func (d *delegate) AckPayload() []byte { return d.n.joiner.ackPayload() }
+func (d *delegate) AckPayload() []byte { return d.n.exchanges.ackPayload() }
 func (d *delegate) NotifyPingComplete(peer *memberlist.Node, took time.Duration, payload []byte) {
-	d.n.joiner.handleAck(peer, took, payload)
+	d.n.exchanges.handleAck(peer, took, payload)
 }

@@ -87,7 +87,7 @@ func TestMemberlistJoinReportsAHangUp(t *testing.T) {
 	})
 }
 
-// rounds can learn that this node suspects a peer only from memberlist's log.
+// mlnet.Rounds can learn that this node suspects a peer only from memberlist's log.
 func TestMemberlistLogsItsSuspicion(t *testing.T) {
 	var suspected atomic.Bool
 	withRig(t, func(r *rig) {
@@ -96,8 +96,8 @@ func TestMemberlistLogsItsSuspicion(t *testing.T) {
 		time.Sleep(5 * time.Second)
 		r.expect("after a failed probe", suspected.Load(), true)
 	}, probing, func(c *memberlist.Config) {
-		adapter := newLogAdapter(slog.New(slog.DiscardHandler))
-		adapter.onSuspicion = func() { suspected.Store(true) }
+		adapter := mlnet.NewLogAdapter(slog.New(slog.DiscardHandler), logInterval)
+		adapter.OnSuspicion = func() { suspected.Store(true) }
 		c.LogOutput, c.Logger = nil, log.New(adapter, "", 0)
 	})
 }
@@ -109,7 +109,7 @@ func (c *lineCounter) Write(line []byte) (int, error) {
 	return len(line), nil
 }
 
-// logAdapter drops the log line about a skipped state exchange. It recognizes the line by the transport's error at
+// mlnet.LogAdapter drops the log line about a skipped state exchange. It recognizes the line by the transport's error at
 // the end.
 func TestMemberlistLogsTheTransportErrorLast(t *testing.T) {
 	var lines lineCounter
@@ -122,6 +122,6 @@ func TestMemberlistLogsTheTransportErrorLast(t *testing.T) {
 		}
 	}, func(c *memberlist.Config) {
 		c.PushPullInterval = time.Second
-		c.LogOutput, c.Logger = nil, log.New(newLogAdapter(slog.New(slog.NewTextHandler(&lines, nil))), "", 0)
+		c.LogOutput, c.Logger = nil, log.New(mlnet.NewLogAdapter(slog.New(slog.NewTextHandler(&lines, nil)), logInterval), "", 0)
 	})
 }

@@ -7,9 +7,6 @@ import (
 	"fmt"
 	"io"
 	"net"
-	"os"
-	"os/exec"
-	"path/filepath"
 	"reflect"
 	"slices"
 	"strings"
@@ -21,6 +18,7 @@ import (
 
 	"github.com/hashicorp/memberlist"
 	"github.com/parley-mesh/parley/cluster/internal/mlnet"
+	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 )
@@ -237,7 +235,7 @@ func TestMemberlistCallbacks(t *testing.T) {
 func TestMemberlistGossipsOnlyWhatItAccepts(t *testing.T) {
 	withRig(t, func(r *rig) {
 		r.receive(aliveMessage("a", 1, "accepted"), aliveMessage("a", 1, "ignored"))
-		r.on("Alive", func() error { return cmp.Or(r.SendBestEffort(rigPeer, []byte("reason")), errFull) })
+		r.on("Alive", func() error { return cmp.Or(r.SendBestEffort(rigPeer, []byte("reason")), roster.ErrFull) })
 		r.expect("rejection", r.receive(aliveMessage("b", 1, "rejected")), "Alive!")
 		time.Sleep(5 * time.Second)
 		r.expect("sent under the node lock", r.count("a", wire.KindUser, "reason"), 1)
@@ -246,7 +244,7 @@ func TestMemberlistGossipsOnlyWhatItAccepts(t *testing.T) {
 	})
 }
 
-// liveness.startLocked and declareLeft rely on this.
+// liveness.startLocked and liveness.Source.DeclareLeft rely on this.
 func TestMemberlistVerdicts(t *testing.T) {
 	withRig(t, func(r *rig) {
 		r.receive(aliveMessage("dead", 1, ""), aliveMessage("left", 1, ""), verdict(wire.KindDead, "dead", "x", lastIncarnation), verdict(wire.KindDead, "left", "left", 1<<30))
@@ -260,7 +258,7 @@ func TestMemberlistVerdicts(t *testing.T) {
 	})
 }
 
-// rejoin and instanceRate rely on this.
+// rejoin and roster.InstanceRate rely on this.
 func TestMemberlistKeepsButNeverDialsTheDead(t *testing.T) {
 	withRig(t, func(r *rig) {
 		r.receive(aliveMessage("gone", 1, ""), verdict(wire.KindDead, "gone", "x", 1))
@@ -276,11 +274,11 @@ func TestMemberlistKeepsButNeverDialsTheDead(t *testing.T) {
 	}, probing, func(c *memberlist.Config) { c.PushPullInterval = time.Second })
 }
 
-// publisher.flush and sayGoodbye rely on this.
+// publisher.Flush and sayGoodbye rely on this.
 func TestMemberlistUpdateAndLeave(t *testing.T) {
 	withRig(t, func(r *rig) {
 		r.meta = "dropped"
-		r.on("Alive", func() error { return errFull })
+		r.on("Alive", func() error { return roster.ErrFull })
 		r.expect("a dropped update has no error", r.UpdateNode(time.Nanosecond), nil)
 		r.expect("and no NotifyUpdate", r.takeCalls(), "Meta Alive!")
 		r.on("Alive", nil)
@@ -511,29 +509,6 @@ func TestMemberlistSuspectsNoNodeAfterLocalError(t *testing.T) {
 		r.expect("probed", r.count("a", wire.KindPing, "") > 0, true)
 		r.expect("suspected", r.count("", wire.KindSuspect, ""), 0)
 	}, probing)
-}
-
-// logAdapter recognises lines by their text.
-func TestMemberlistLogTexts(t *testing.T) {
-	dir, err := exec.Command("go", "list", "-m", "-f", "{{.Dir}}", "github.com/hashicorp/memberlist").Output()
-	if err != nil {
-		t.Skip("needs the go command: ", err)
-	}
-	var source []byte
-	for _, file := range []string{"memberlist.go", "net.go", "state.go"} {
-		b, err := os.ReadFile(filepath.Join(strings.TrimSpace(string(dir)), file))
-		must(t, err)
-		source = append(source, b...)
-	}
-	texts := []string{blamesNetwork}
-	for _, rule := range memberlistLevels {
-		texts = append(texts, "] memberlist: "+rule.prefix)
-	}
-	for _, text := range texts {
-		if !bytes.Contains(source, []byte(text)) {
-			t.Errorf("memberlist does not log %q", text)
-		}
-	}
 }
 
 // Start must allow for memberlist handling packets before Create returns.

@@ -25,54 +25,52 @@ func (p *gossipPort) compare(r *roster.Record, digest uint64) {
 }
 
 func (p *gossipPort) compareOffer(offer wire.Offer) {
-	if c := p.consumer.Load(); c != nil && offer.Digest != 0 && !p.node.settings.Observer {
+	if c := p.consumer.Load(); c != nil && offer.Digest != 0 && !p.settings.Observer {
 		c.Compare(offer.From, offer.Digest)
 	}
 }
 
 // offerFor returns this node's offer to r, or nil if there is nothing to offer or r would not use it.
 func (p *gossipPort) offerFor(r *roster.Record) []byte {
-	n := p.node
 	digest := p.digest()
 	if r.Leaf && p.consumer.Load() == nil {
 		digest = wiring.InexactDigest // makes the leaf find out that this home forwards no broadcasts
 	}
-	if digest == 0 || r.Observer || isOutdated(r) || n.settings.Observer || n.isLeaf() {
+	if digest == 0 || r.Observer || isOutdated(r) || p.settings.Observer || p.roster.IsLeaf() {
 		return nil
 	}
-	return wire.Offer{From: n.instance, Digest: digest}.Msg()
+	return wire.Offer{From: p.instance, Digest: digest}.Msg()
 }
 
-// offerTo ignores a nil record. Node.mu is not held.
+// offerTo ignores a nil record. No lock is held.
 func (p *gossipPort) offerTo(r *roster.Record) {
 	if !r.Alive() {
 		return
 	}
 	if offer := p.offerFor(r); offer != nil {
-		_ = p.node.sendWithFallback(r, offer)
+		_ = p.dialer.sendWithFallback(r, offer)
 	}
 }
 
 func (p *gossipPort) Offer(from, to wiring.GossipPeer) {
-	n := p.node
 	if from.Key == "" {
-		p.offerTo(n.record(to.Key))
-	} else if r := n.record(from.Key); r.Alive() {
-		_ = n.sendWithFallback(r, wire.Offer{From: n.instance, For: to.Instance}.Msg())
+		p.offerTo(p.roster.Record(to.Key))
+	} else if r := p.roster.Record(from.Key); r.Alive() {
+		_ = p.dialer.sendWithFallback(r, wire.Offer{From: p.instance, For: to.Instance}.Msg())
 	}
 }
 
 func (p *gossipPort) OfferToLeaves() {
-	p.node.homeServer.updateQueues((*broadcastQueue).requestOffer)
+	p.home.OfferToLeaves()
 }
 
 func (p *gossipPort) handleOffer(payload []byte) {
 	offer, err := wire.ParseOffer(payload)
 	switch {
 	case err != nil:
-		p.node.count(&p.node.stats.Malformed)
+		p.count(&p.stats.Malformed)
 	case offer.For != 0:
-		p.offerTo(p.node.record(p.Peers().ByInstance[offer.For].Key))
+		p.offerTo(p.roster.Record(p.Peers().ByInstance[offer.For].Key))
 	default:
 		p.compareOffer(offer)
 	}

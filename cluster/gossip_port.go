@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/parley-mesh/parley/cluster/internal/home"
 	"github.com/parley-mesh/parley/cluster/internal/link"
 	"github.com/parley-mesh/parley/cluster/internal/pace"
 	"github.com/parley-mesh/parley/cluster/internal/roster"
@@ -37,21 +38,22 @@ const (
 // gossipPort implements wiring.GossipPort, through which package broadcast sends and receives. gossip_link.go has its
 // calls, gossip_offer.go its offers, and gossip_receive.go the queue of incoming payloads.
 type gossipPort struct {
-	node     *Node
+	*core
+	verifier *verifier
+	dialer   *dialer
+	home     *home.Server
+	lookups  *lookups
+
 	consumer atomic.Pointer[consumer] // nil while none is attached
 	held     heldGossip
 	links    *link.Pool
 	server   link.Server
 
-	mu           sync.Mutex // taken before Node.mu
+	mu           sync.Mutex // taken before the roster's lock
 	peers        *wiring.GossipPeers
 	version      uint64 // the view version from which peers was built
 	admitted     uint64
 	own, carried pace.Bucket
-}
-
-func newGossipPort(n *Node) *gossipPort {
-	return &gossipPort{node: n, links: link.NewPool(n.ctx, n.spawn)}
 }
 
 // GossipPort returns what package broadcast needs to send and receive through the node's gossip port.
@@ -60,22 +62,21 @@ func (a nodeAPI) GossipPort() wiring.GossipPort { return a.port }
 func (p *gossipPort) Peers() *wiring.GossipPeers {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if version := p.node.view.version(); p.peers == nil || version != p.version {
+	if version := p.roster.Version(); p.peers == nil || version != p.version {
 		p.peers, p.version = p.listPeers(), version
 	}
 	return p.peers
 }
 
 func (p *gossipPort) listPeers() *wiring.GossipPeers {
-	n := p.node
-	if n.ended.Load() {
+	if p.ended.Load() {
 		return new(wiring.GossipPeers)
 	}
-	peers := &wiring.GossipPeers{ByInstance: make(map[uint64]wiring.GossipPeer), IsCarrier: !n.isLeaf() && !n.settings.Observer}
-	homes := n.record(n.key).HomeList.Homes
-	for _, r := range n.gossipers() {
+	peers := &wiring.GossipPeers{ByInstance: make(map[uint64]wiring.GossipPeer), IsCarrier: !p.roster.IsLeaf() && !p.settings.Observer}
+	homes := p.roster.Self().HomeList.Homes
+	for _, r := range p.roster.Gossipers() {
 		mayReturn := r.Status == roster.Failed && r.CertificateErr == nil
-		isSelf := r.Name == n.name && !n.settings.Observer // an observer may use the name of a member
+		isSelf := r.Name == p.name && !p.settings.Observer // an observer may use the name of a member
 		if isSelf || r.Observer || !r.Alive() && !mayReturn {
 			continue
 		}
@@ -88,7 +89,7 @@ func (p *gossipPort) listPeers() *wiring.GossipPeers {
 }
 
 func (p *gossipPort) rate() pace.Rate {
-	perSecond := min(max(maxDeliveryRate/max(1, p.node.view.living()), minBroadcastRate), maxBroadcastRate)
+	perSecond := min(max(maxDeliveryRate/max(1, p.roster.Living()), minBroadcastRate), maxBroadcastRate)
 	return pace.Rate{Every: time.Second / time.Duration(perSecond), Burst: min(burstSeconds*perSecond, maxBurst)}
 }
 
@@ -99,9 +100,8 @@ func (p *gossipPort) Admitted() uint64 {
 }
 
 func (p *gossipPort) Admit(size int) error {
-	n := p.node
-	if n.stopping() {
-		return n.closedError("broadcast")
+	if p.stopping() {
+		return p.closedError("broadcast")
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -110,15 +110,14 @@ func (p *gossipPort) Admit(size int) error {
 		return p.busy(size, 1/rate.Every.Seconds(), max(wait, minRetry))
 	}
 	p.admitted++
-	n.count(&n.stats.GossipSent)
+	p.count(&p.stats.GossipSent)
 	return nil
 }
 
 func (p *gossipPort) Refuse(size int, rate float64) error { return p.busy(size, rate, time.Second) }
 
 func (p *gossipPort) busy(size int, rate float64, wait time.Duration) error {
-	n := p.node
-	return n.counted(&n.stats.GossipBusy, &GossipBusyError{Size: size, Rate: rate, Members: n.view.living(), RetryAfter: wait})
+	return p.counted(&p.stats.GossipBusy, &GossipBusyError{Size: size, Rate: rate, Members: p.roster.Living(), RetryAfter: wait})
 }
 
 func (p *gossipPort) PaceCarried(messages int) (wait time.Duration) {
@@ -133,34 +132,32 @@ func (p *gossipPort) PaceCarried(messages int) (wait time.Duration) {
 
 func (p *gossipPort) CountDropped(messages int) {
 	for range messages {
-		p.node.count(&p.node.stats.GossipDropped)
+		p.count(&p.stats.GossipDropped)
 	}
 }
 
-func (p *gossipPort) MaxPacket() int { return p.node.maxPacket() - wire.MsgHeader }
+func (p *gossipPort) MaxPacket() int { return p.maxPacket() - wire.MsgHeader }
 
 func (p *gossipPort) SendPacket(to wiring.GossipPeer, payload []byte) error {
-	n := p.node
-	r := n.record(to.Key)
+	r := p.roster.Record(to.Key)
 	switch {
 	case !r.Alive():
 		return &LookupError{Node: to.Name, Err: ErrFailed}
-	case !n.gate.IsOpen():
+	case !p.gate.IsOpen():
 		return gate.ErrPaused
-	case n.transport.LosesPackets(r.Key):
+	case p.transport.LosesPackets(r.Key):
 		return errors.New("the member does not answer datagrams")
 	}
-	return n.sendPacket(r, wire.UserMsg(wire.MsgDirect, payload))
+	return p.dialer.SendPacket(r, wire.UserMsg(wire.MsgDirect, payload))
 }
 
 func (p *gossipPort) RoundTrip(to wiring.GossipPeer) time.Duration {
-	roundTrip, _ := p.node.transport.RoundTrip(to.Key)
+	roundTrip, _ := p.transport.RoundTrip(to.Key)
 	return roundTrip
 }
 
 func (p *gossipPort) ForwardToLeaves(payloads ...[]byte) {
-	n := p.node
-	if len(payloads) == 0 || !n.record(n.key).Home {
+	if len(payloads) == 0 || !p.roster.Self().Home {
 		return
 	}
 	var size int
@@ -169,19 +166,19 @@ func (p *gossipPort) ForwardToLeaves(payloads ...[]byte) {
 		msgs[i] = wire.UserMsg(wire.MsgDirect, payload)
 		size += len(msgs[i])
 	}
-	n.whenOpen(size, func() { n.homeServer.updateQueues(func(q *broadcastQueue) { q.add(msgs) }) })
+	p.whenOpen(size, func() { p.home.Broadcast(msgs) })
 }
 
-// drainBroadcasts waits for the gossip consumer and the home server to deliver their pending broadcasts. It leaves
+// drain waits for the gossip consumer and the home server to deliver their pending broadcasts. It leaves
 // part of ctx's time for the goodbye.
-func (n *Node) drainBroadcasts(ctx context.Context, reserve time.Duration) {
+func (p *gossipPort) drain(ctx context.Context, reserve time.Duration) {
 	ctx, cancel := await.Reserve(ctx, reserve, 0.5)
 	defer cancel()
-	if c := n.port.consumer.Load(); c != nil {
+	if c := p.consumer.Load(); c != nil {
 		c.Drain(ctx)
 	}
-	if left := n.homeServer.drainBroadcasts(ctx); left > 0 {
-		n.port.CountDropped(left)
-		n.log.Warn("leaving before slow leaves have received the latest broadcasts; they can fetch them from another home", "messages", left)
+	if left := p.home.DrainBroadcasts(ctx); left > 0 {
+		p.CountDropped(left)
+		p.log.Warn("leaving before slow leaves have received the latest broadcasts; they can fetch them from another home", "messages", left)
 	}
 }

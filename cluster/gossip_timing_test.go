@@ -10,8 +10,6 @@ import (
 	"time"
 
 	"github.com/hashicorp/memberlist"
-
-	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/internal/testutil/simnet"
 )
@@ -53,19 +51,13 @@ func TestDepartedDoNotDelayDetection(t *testing.T) {
 }
 
 func TestSuspicionFollowsClusterSize(t *testing.T) {
-	p, _ := profiles(LAN)
 	for nodes, want := range map[int][3]int{2: {4, 1, 3}, 3: {4, 1, 3}, 4: {4, 3, 3}, 32: {4, 3, 3}, 100: {3, 2, 3}, 999: {3, 2, 4}} {
-		n := &Node{settings: &settings{untuned: p.memberlist}, table: roster.NewTable("", DefaultMaxMembers)}
-		n.timing = newTiming(n, new(p.memberlist))
-		for i := range nodes {
-			r := testRecord(fmt.Sprint("node", i), 1, 1, Alive)
-			n.table.Put(r)
-			if i > 0 {
-				n.table.InMemberlist[r.Key] = 0
-			}
+		n := listing(nil)
+		for i := range nodes - 1 {
+			n.roster.ApplyGossipLocked(testRecord(fmt.Sprint("node", i), 1, 1, Alive))
 		}
 		for _, overloaded := range []bool{false, true} {
-			if n.timing.overloaded.Store(overloaded); overloaded {
+			if n.clock.Overloaded.Store(overloaded); overloaded {
 				want = [3]int{4, 6, 1}
 			}
 			n.timing.tuneLocked()
@@ -97,8 +89,8 @@ func TestStarvedNodeIsNotSuspected(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		a, b := start(t, "a", onLAN), start(t, "b", onLAN)
 		join(t, b, a)
-		a.view.members.Store(1000)
-		b.view.members.Store(1000)
+		pad(a, 1000)
+		pad(b, 1000)
 		starved := b.settings.wired().Network.(*simnet.Process)
 		starved.Stall(8 * time.Second)
 		time.Sleep(time.Minute)

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cluster/internal/mlnet"
+	"github.com/parley-mesh/parley/cluster/internal/self"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
@@ -151,10 +152,10 @@ func TestJoinRetriesAfterHangUp(t *testing.T) {
 func TestJoinAfterMeetingItself(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		n := start(t, "a")
-		if err := n.joiner.exchange(t.Context(), n.transport.Bound); !errors.Is(err, ErrSelf) { // as if dialed through an alias
+		if err := n.exchanges.exchange(t.Context(), n.transport.Bound); !errors.Is(err, ErrSelf) { // as if dialed through an alias
 			t.Errorf("exchange with itself: got %v, want ErrSelf", err)
 		}
-		unfit := start(t, "b", withEpoch(maxEpoch+1))
+		unfit := start(t, "b", withEpoch(self.MaxEpoch+1))
 		if _, err := n.Join(t.Context(), unfit.Addr()); !errors.Is(err, ErrRefused) {
 			t.Errorf("joining an invalid seed: got %v, want ErrRefused", err)
 		}

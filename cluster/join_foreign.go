@@ -11,6 +11,7 @@ import (
 
 	"github.com/parley-mesh/parley/cluster/internal/control"
 	"github.com/parley-mesh/parley/cluster/internal/mlnet"
+	"github.com/parley-mesh/parley/cluster/internal/part"
 	"github.com/parley-mesh/parley/cluster/internal/peercache"
 	"github.com/parley-mesh/parley/cluster/internal/redial"
 	"github.com/parley-mesh/parley/cluster/internal/roster"
@@ -38,9 +39,8 @@ func (j *joiner) rejoinAt(ctx context.Context, addr netip.AddrPort) error {
 
 // hasReachedMemberAt reports whether addr has led to a listed member, as a load balancer's address does.
 func (j *joiner) hasReachedMemberAt(addr netip.AddrPort) bool {
-	n := j.node
-	return slices.ContainsFunc(n.gossipers(), func(r *roster.Record) bool {
-		return r.Key != n.key && slices.Contains(n.dialer.Candidates(r), addr)
+	return slices.ContainsFunc(j.roster.Gossipers(), func(r *roster.Record) bool {
+		return r.Key != j.key && slices.Contains(j.dialer.Candidates(r), addr)
 	})
 }
 
@@ -48,8 +48,8 @@ func (j *joiner) hasReachedMemberAt(addr netip.AddrPort) bool {
 // little, because separate clusters often use the same ones.
 func (j *joiner) isForeign(t redial.Target, result *queryResult) bool {
 	ownSeeds, alive := j.seedAddresses(), j.census().alive
-	j.node.mu.RLock()
-	defer j.node.mu.RUnlock()
+	j.roster.RLock()
+	defer j.roster.RUnlock()
 	view := result.view
 	isUnknown := func(m wire.ViewMember) bool { return !j.knowsLocked(m.Name) && !j.knowsAddressLocked(m.Addr) }
 	isKnownSeed := func(addr netip.AddrPort) bool {
@@ -71,9 +71,9 @@ func (j *joiner) isForeign(t redial.Target, result *queryResult) bool {
 }
 
 // conflictsLocked reports whether a different instance with m's name is alive in this cluster. Merging the clusters
-// would stop one of the two. Node.mu is held.
+// would stop one of the two.
 func (j *joiner) conflictsLocked(m wire.ViewMember) bool {
-	own := j.node.table.Current(m.Name)
+	own := j.table.Current(m.Name)
 	if !own.Alive() || own.Instance == m.ID {
 		return false
 	}
@@ -83,21 +83,21 @@ func (j *joiner) conflictsLocked(m wire.ViewMember) bool {
 	return own.Addr != m.Addr && !isVacated
 }
 
-// knowsLocked reports whether a node of that name is or was in this node's cluster. Node.mu is held.
+// knowsLocked reports whether a node of that name is or was in this node's cluster.
 func (j *joiner) knowsLocked(name string) bool {
 	_, isAbsent := j.absent.peers[name]
-	return isAbsent || j.node.table.Current(name) != nil || slices.ContainsFunc(j.peerCache.Members(), func(m peercache.Member) bool { return m.Name == name })
+	return isAbsent || j.table.Current(name) != nil || slices.ContainsFunc(j.peerCache.Members(), func(m peercache.Member) bool { return m.Name == name })
 }
 
 // knowsAddressLocked reports whether a departed member used addr. A rebuilt server keeps its address, but not always
-// its name. Node.mu is held.
+// its name.
 func (j *joiner) knowsAddressLocked(addr netip.AddrPort) bool {
 	for _, p := range j.absent.peers {
 		if slices.Contains(p.Addrs, addr) {
 			return true
 		}
 	}
-	for r := range j.node.table.Gossipers() {
+	for r := range j.table.Gossipers() {
 		if !r.Alive() && r.Addr == addr {
 			return true
 		}
@@ -121,7 +121,7 @@ func (j *joiner) hasJoinedSeed() bool {
 // so that the node's former cluster does not assume that the node is alone and rejoin it.
 func (j *joiner) isJoining() bool {
 	begun := j.firstJoin.Load()
-	return begun != nil && time.Since(*begun) < j.node.settings.profile.joinGrace || j.seedJoins.Load() > 0 && !j.node.view.isAlone()
+	return begun != nil && time.Since(*begun) < j.settings.profile.joinGrace || j.seedJoins.Load() > 0 && !j.roster.IsAlone()
 }
 
 // beginSeedJoin marks the start of a join that may move this node to a different cluster. The caller must call end
@@ -135,9 +135,9 @@ func (j *joiner) beginSeedJoin() (end func()) {
 }
 
 // mayBeMovingToLocked reports whether this node may be in the process of moving to the named node's cluster. That
-// cluster must not learn this node's former peers. Node.mu is held.
+// cluster must not learn this node's former peers.
 func (j *joiner) mayBeMovingToLocked(name string) bool {
-	return j.node.identity == nil && j.seedJoins.Load() > 0 && len(j.formerPeers) > 0 && !hasPeer(j.formerPeers, name, netip.AddrPort{})
+	return j.identity == nil && j.seedJoins.Load() > 0 && len(j.formerPeers) > 0 && !hasPeer(j.formerPeers, name, netip.AddrPort{})
 }
 
 func hasPeer(peers []peercache.Peer, name string, addr netip.AddrPort) bool {
@@ -148,12 +148,11 @@ func hasPeer(peers []peercache.Peer, name string, addr netip.AddrPort) bool {
 // the restart. A cluster counts as different if its oldest member is not one of those peers. The check runs once,
 // when the node has its first peer.
 func (j *joiner) noticeMove() {
-	n := j.node
-	if n.identity != nil || j.seedJoins.Load() > 0 {
+	if j.identity != nil || j.seedJoins.Load() > 0 {
 		return
 	}
 	hasJoined := j.hasJoinedSeed()
-	n.mu.Lock()
+	j.roster.Lock()
 	former, oldest := j.formerPeers, j.oldestPeerLocked()
 	if oldest != nil {
 		j.formerPeers = nil
@@ -162,24 +161,24 @@ func (j *joiner) noticeMove() {
 	if hasMoved {
 		j.stopExpectingLocked()
 		for _, p := range former {
-			if r := n.table.Current(p.Name); r != nil && !r.Alive() {
-				n.table.Remove(r.Key)
+			if r := j.table.Current(p.Name); r != nil && !r.Alive() {
+				j.roster.RemoveLocked(r)
 			}
 		}
 		clear(j.absent.peers)
 		clear(j.absent.vacated)
 	}
-	n.mu.Unlock()
+	j.roster.Unlock()
 	if hasMoved {
 		j.forgetContacts(func(name string) bool { return hasPeer(former, name, netip.AddrPort{}) })
-		n.log.Info("the seed belongs to a different cluster than before the restart, so this node has forgotten its former members")
+		j.log.Info("the seed belongs to a different cluster than before the restart, so this node has forgotten its former members")
 	}
 }
 
-// oldestPeerLocked returns the longest-running live member other than this node, or nil. Node.mu is held.
+// oldestPeerLocked returns the longest-running live member other than this node, or nil.
 func (j *joiner) oldestPeerLocked() (oldest *roster.Record) {
-	for r := range j.node.table.Gossipers() {
-		if r.Alive() && r.Key != j.node.key && (oldest == nil || oldest.Supersedes(r)) {
+	for r := range j.table.Gossipers() {
+		if r.Alive() && r.Key != j.key && (oldest == nil || oldest.Supersedes(r)) {
 			oldest = r
 		}
 	}
@@ -200,23 +199,18 @@ type queryResult struct {
 func (r *queryResult) key() string { return roster.Key(r.member, r.view.Instance) }
 
 func (j *joiner) query(ctx context.Context, addr netip.AddrPort, q wire.Query) (*queryResult, error) {
-	n := j.node
-	conn, _, err := n.dialer.openControl(ctx, nil, addr, func() {})
+	conn, _, err := j.dialer.openControl(ctx, nil, addr, func() {})
 	if err != nil {
 		return nil, err
 	}
 	defer conn.Close()
 	defer context.AfterFunc(ctx, conn.Close)()
-	body, err := n.dialer.greet(ctx, conn, addr, wire.FrameCheck, q.Append(nil), wire.FrameChecked)
+	checked, err := j.dialer.sendCheck(ctx, conn, addr, q.Append(nil))
 	if err != nil {
 		return nil, err
 	}
-	checked, err := wire.ParseChecked(body)
-	if err != nil {
-		return nil, fmt.Errorf("responded, but not as a Parley node: %w", err)
-	}
 	if q.Instance != 0 { // the peer may have to probe the holder of the name, twice
-		wait := 2*claimTime + n.settings.profile.queryTimeout
+		wait := 2*claimTime + j.settings.profile.queryTimeout
 		mlnet.ExtendDeadline(ctx, wait)
 		conn.SetHeartbeatInterval(wait)
 	}
@@ -225,11 +219,11 @@ func (j *joiner) query(ctx context.Context, addr netip.AddrPort, q wire.Query) (
 		return nil, cmp.Or(contextErr(ctx), fmt.Errorf("did not finish its response: %w", err))
 	}
 	result := &queryResult{member: checked.Member, view: view}
-	for err == nil && len(result.departed) < min(int(view.Departed), 2*n.settings.MaxMembers) {
+	for err == nil && len(result.departed) < min(int(view.Departed), 2*j.settings.MaxMembers) {
 		var d wire.Departed
 		d, err = readFrame(conn, wire.FrameDeparted, wire.ParseDeparted)
 		result.departed = append(result.departed, d)
-		mlnet.ExtendDeadline(ctx, n.settings.profile.queryTimeout)
+		mlnet.ExtendDeadline(ctx, j.settings.profile.queryTimeout)
 	}
 	return result, err
 }
@@ -249,36 +243,35 @@ func readFrame[T any](conn *control.Conn, kind byte, parse func([]byte) (T, erro
 }
 
 func (j *joiner) answerQuery(conn *control.Conn, q wire.Query) error {
-	n := j.node
 	isJoining := j.isJoining()
 	view := wire.View{HasJoined: j.hasJoinedSeed() || isJoining, Seeds: pick(j.seedAddresses(), wire.MaxViewEntries)}
-	j.yieldIfRunning(q.Holder)
+	j.conflicts.yieldIfRunning(q.Holder)
 	if q.Instance != 0 {
-		view.Holder, view.NameWasFreed = j.answerClaim(q)
-		if n.stopping() {
+		view.Holder, view.NameWasFreed = j.conflicts.answerClaim(q, j.seedJoins.Load() > 0 || j.checkJoined() != nil)
+		if j.stopping() {
 			return ErrClosed // the probe was cancelled, so the holder may be running
 		}
 	}
-	view.Instance, view.IsNewcomer = n.instance, j.isNewcomer()
-	members := n.gossipers()
+	view.Instance, view.IsNewcomer = j.instance, j.conflicts.isNewcomer()
+	members := j.roster.Gossipers()
 	slices.SortFunc(members, func(a, b *roster.Record) int { return cmp.Compare(a.Name, b.Name) })
 	for _, r := range members {
 		if r.Alive() && len(view.Members) < wire.MaxViewEntries {
 			view.Members = append(view.Members, wire.ViewMember{Name: r.Name, ID: r.Instance, Addr: r.Addr})
 		}
 	}
-	n.mu.RLock()
+	j.roster.RLock()
 	// If this node may be changing clusters, report the asker as unknown, because noticeMove may be about to forget it.
 	view.KnowsAsker = j.knowsLocked(q.Asker) && !(isJoining && len(j.formerPeers) > 0)
-	view.IsStranded = n.checkJoinedLocked() != nil
+	view.IsStranded = j.checkJoinedLocked() != nil
 	isMoving := j.mayBeMovingToLocked(q.Asker)
-	n.mu.RUnlock()
+	j.roster.RUnlock()
 	var departed []wire.Departed
 	if q.WantDeparted && !isMoving {
 		departed = j.departedNodes()
 	}
 	view.Departed = uint32(len(departed))
-	defer time.AfterFunc(n.settings.streamTimeout()*time.Duration(1+len(departed)/largeCluster), conn.Close).Stop()
+	defer time.AfterFunc(j.clock.Stream*time.Duration(1+len(departed)/part.LargeCluster), conn.Close).Stop()
 	err := conn.Write(wire.FrameView, view.Append(nil))
 	for i := 0; i < len(departed) && err == nil; i++ {
 		err = conn.Write(wire.FrameDeparted, departed[i].Append(nil))

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cluster/internal/mlnet"
+	"github.com/parley-mesh/parley/cluster/internal/part"
 	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/internal/await"
 )
@@ -24,26 +25,26 @@ const maxIntroductionTime = 900 * time.Millisecond
 // finishJoin introduces the node to the members after a successful join, and fetches their services. A timeout is not
 // an error, because gossip will reach the remaining members.
 func (n *Node) finishJoin(ctx context.Context, err *error) {
-	if *err != nil || n.settings.Observer || n.isLeaf() || len(n.membersToMeet()) == 0 {
+	if *err != nil || n.settings.Observer || n.roster.IsLeaf() || len(n.membersToMeet()) == 0 {
 		return
 	}
 	ctx, cancel := context.WithTimeout(ctx, min(n.spreadTime(), maxIntroductionTime))
 	defer cancel()
 	defer context.AfterFunc(n.ctx, cancel)()
 	select {
-	case n.joiner.introducing <- struct{}{}:
+	case n.meeting <- struct{}{}:
 		n.introduce(ctx)
-		<-n.joiner.introducing
+		<-n.meeting
 	case <-ctx.Done():
 	}
-	n.catalog.prefetchAfterJoin(ctx)
+	n.prefetchAfterJoin(ctx)
 	if n.stopping() {
 		*err = n.closedError("join")
 	}
 }
 
 func (n *Node) membersToMeet() []*roster.Record {
-	if n.view.gossiping() > largeCluster+1 {
+	if n.roster.Gossiping() > part.LargeCluster+1 {
 		return nil
 	}
 	return slices.DeleteFunc(n.liveMembers(), func(r *roster.Record) bool { return r.Observer || r.Name == n.name })
@@ -54,14 +55,14 @@ func (n *Node) introduce(ctx context.Context) {
 	if receipts == nil {
 		return
 	}
-	interval := n.settings.gossipInterval()
+	interval := n.clock.Gossip
 	timeout, backoff := interval/4, await.Backoff{Min: time.Millisecond, Max: interval}
 	fetched := time.Now()
 	digests := make(map[uint64]bool) // an ack may match any member list that this node has had during this call
 	pending := func() []*roster.Record {
-		n.mu.RLock()
+		n.roster.RLock()
 		digests[n.table.Digest] = true
-		n.mu.RUnlock()
+		n.roster.RUnlock()
 		return slices.DeleteFunc(n.membersToMeet(), func(r *roster.Record) bool {
 			ack, _ := receipts.Ack(r.Key)
 			return len(ack) >= digestSize && digests[binary.BigEndian.Uint64(ack[1:])]
@@ -69,7 +70,7 @@ func (n *Node) introduce(ctx context.Context) {
 	}
 	var alive []byte
 	for members, isRetry := pending(), false; len(members) > 0; members, isRetry = pending(), true {
-		size := n.view.gossiping()
+		size := n.roster.Gossiping()
 		if alive == nil || !n.isOwnAlive(alive) {
 			alive = n.findOwnAlive()
 		}
@@ -78,12 +79,12 @@ func (n *Node) introduce(ctx context.Context) {
 				// Fetch missing certificates. A record with a short seal, which omits the certificate, cannot be
 				// verified on its own. Two new nodes would otherwise keep rejecting each other's records.
 				if addr := n.dialer.Addr(r); n.verifier.fetchCertificates(ctx, addr, fetched) {
-					n.joiner.requestExchange(addr)
+					n.requestExchange(addr)
 				}
 				fetched = time.Now()
 			}
 			if isRetry {
-				n.publisher.sendCertificate(r) // the first copy, sent when r was listed, may have been lost
+				n.publisher.SendCertificate(r) // the first copy, sent when r was listed, may have been lost
 			}
 			receipts.Send(r.Key, r.Addr, nil, alive, n.settings.packetSize())
 		}
@@ -95,7 +96,7 @@ func (n *Node) introduce(ctx context.Context) {
 			}
 			// Delay retransmissions while other nodes keep joining. An ack counts only if the peer's member list
 			// matches this node's, which is unlikely until the joins stop, and the traffic would slow a mass start.
-			isGrowing, size = n.view.gossiping() > size, n.view.gossiping()
+			isGrowing, size = n.roster.Gossiping() > size, n.roster.Gossiping()
 		}
 	}
 }
@@ -103,8 +104,8 @@ func (n *Node) introduce(ctx context.Context) {
 // receiptsUnlessStopping starts collecting acks in a new Receipts. It returns nil if the node is stopping, because the
 // Receipts would intercept the acks for the node's goodbye.
 func (n *Node) receiptsUnlessStopping() *mlnet.Receipts {
-	n.mu.RLock()
-	defer n.mu.RUnlock()
+	n.roster.RLock()
+	defer n.roster.RUnlock()
 	if n.stopping() {
 		return nil
 	}
@@ -114,11 +115,11 @@ func (n *Node) receiptsUnlessStopping() *mlnet.Receipts {
 // findOwnAlive returns memberlist's alive message with this node's latest record, or nil if the record has just changed
 // again. Only memberlist knows the incarnation number, so the message has to come from its queue.
 func (n *Node) findOwnAlive() []byte {
-	n.publisher.flush()
+	n.publisher.Flush()
 	if alive := n.searchQueue(); alive != nil {
 		return alive
 	}
-	n.publisher.gossipAgain() // requeue the message, which has used up its transmissions
+	n.publisher.GossipAgain() // requeue the message, which has used up its transmissions
 	return n.searchQueue()
 }
 
@@ -127,7 +128,7 @@ func (n *Node) findOwnAlive() []byte {
 // repeat.
 func (n *Node) searchQueue() []byte {
 	seen := make(map[string]bool)
-	for count := -1; count < len(seen) && len(seen) <= 2*largeCluster; {
+	for count := -1; count < len(seen) && len(seen) <= 2*part.LargeCluster; {
 		count = len(seen)
 		for _, m := range n.transport.TakeBroadcasts(n.ml) {
 			if n.isOwnAlive(m) {

@@ -45,7 +45,7 @@ func settledCluster(t *testing.T, size int, start func(string, ...option) *Node)
 // checkListed fails unless n and each of the others list one another's current instances as alive.
 func checkListed(t *testing.T, n *Node, others ...*Node) {
 	t.Helper()
-	lists := func(a, b *Node) bool { r := a.current(b.name); return r.Alive() && r.Key == b.key }
+	lists := func(a, b *Node) bool { r := a.roster.Current(b.name); return r.Alive() && r.Key == b.key }
 	for _, other := range others {
 		if !lists(other, n) || !lists(n, other) {
 			t.Errorf("%s lists %s: %v; the reverse: %v; want both true", other.name, n.name, lists(other, n), lists(n, other))

@@ -6,6 +6,7 @@ import (
 
 	"github.com/parley-mesh/parley/cluster/internal/mlnet"
 	"github.com/parley-mesh/parley/cluster/internal/peercache"
+	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/wiring"
@@ -15,83 +16,76 @@ import (
 
 // CheckJoined returns a *NotJoinedError if the node has seeds or remembers members, and has reached no other node
 // since it started.
-func (a nodeAPI) CheckJoined() error { return a.checkJoined() }
+func (a nodeAPI) CheckJoined() error { return a.contacts.checkJoined() }
 
 // checkJoined returns a *wiring.NotJoinedError if the node expects other nodes, and has met none since it started.
-func (n *Node) checkJoined() error {
-	if n.view.hasMetPeer() {
+func (c *contacts) checkJoined() error {
+	if c.roster.HasMetPeer() {
 		return nil
 	}
-	n.mu.RLock()
-	defer n.mu.RUnlock()
-	return n.checkJoinedLocked()
+	c.roster.RLock()
+	defer c.roster.RUnlock()
+	return c.checkJoinedLocked()
 }
 
-// n.mu is held.
-func (n *Node) checkJoinedLocked() error {
-	if n.view.hasMetPeer() {
+func (c *contacts) checkJoinedLocked() error {
+	if c.roster.HasMetPeer() {
 		return nil
 	}
-	if name := n.view.onlyMember; name != "" {
+	if name := c.roster.OnlyMemberLocked(); name != "" {
 		return &wiring.NotJoinedError{Awaits: wiring.AwaitsOnlyMember, Member: name, Expected: []string{"the peers of " + name}}
 	}
-	j, issuers := n.joiner, n.otherIssuers()
+	issuers := c.otherIssuers()
 	// A new node with other issuers was invited. The first node must not expect its charter's seeds, which are its own
 	// addresses although it may not recognize them, for example behind NAT.
-	isInvited := j.peerCache.IsNew() && len(issuers) > 0
-	awaits, expected := wiring.AwaitsSeeds, j.seeds.Others(isInvited)
+	isInvited := c.peerCache.IsNew() && len(issuers) > 0
+	awaits, expected := wiring.AwaitsSeeds, c.seeds.Others(isInvited)
 	if len(expected) == 0 {
-		awaits, expected = wiring.AwaitsRemembered, n.rememberedMembersLocked(issuers)
+		awaits, expected = wiring.AwaitsRemembered, c.rememberedMembersLocked(issuers)
 	} else if isInvited {
 		awaits = wiring.AwaitsInvitationSeeds
 	}
 	if len(expected) == 0 {
 		return nil
 	}
-	return &wiring.NotJoinedError{Awaits: awaits, Expected: expected, IsNew: j.peerCache.IsNew()}
+	return &wiring.NotJoinedError{Awaits: awaits, Expected: expected, IsNew: c.peerCache.IsNew()}
 }
 
 // checkOnlyMember asks an observer's only member whether it has joined its cluster, and reports whether to ask again.
 // The observer has not joined until the member says so.
 func (j *joiner) checkOnlyMember(ctx context.Context) (isPending bool) {
-	n := j.node
-	n.mu.RLock()
-	member := n.table.Current(n.view.onlyMember)
-	n.mu.RUnlock()
-	if n.view.hasMetPeer() || !member.Alive() {
+	j.roster.RLock()
+	member := j.table.Current(j.roster.OnlyMemberLocked())
+	j.roster.RUnlock()
+	if j.roster.HasMetPeer() || !member.Alive() {
 		return false
 	}
-	ctx, cancel := mlnet.WithRoundTripTimeout(ctx, n.timing.scaled(n.settings.profile.dial), exchangeTrips)
+	ctx, cancel := mlnet.WithRoundTripTimeout(ctx, j.clock.Scaled(j.settings.profile.dial), mlnet.ExchangeTrips)
 	defer cancel()
-	result, err := j.query(ctx, n.dialer.Addr(member), wire.Query{Asker: n.name})
+	result, err := j.query(ctx, j.dialer.Addr(member), wire.Query{Asker: j.name})
 	if err != nil {
-		n.quiet.Warn("cannot ask the only member whether it has joined its cluster; retrying", "peer", member.Name, "err", err)
+		j.quiet.Warn("cannot ask the only member whether it has joined its cluster; retrying", "peer", member.Name, "err", err)
 		return true
 	}
 	if result.view.IsStranded {
 		return true
 	}
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	n.view.metPeer.Store(true)
-	n.view.advance()
-	n.view.noteChange()
+	j.roster.ConfirmOnlyMember()
 	return false
 }
 
-func (n *Node) otherIssuers() []string {
-	if n.identity == nil {
+func (c *contacts) otherIssuers() []string {
+	if c.identity == nil {
 		return nil
 	}
-	return slices.DeleteFunc(friend.Of(n.identity).Charter.State().Issuers(), func(name string) bool { return name == n.name })
+	return slices.DeleteFunc(friend.Of(c.identity).Charter.State().Issuers(), func(name string) bool { return name == c.name })
 }
 
 // rememberedMembersLocked returns the members from before the restart that have not left, and the issuers among those
-// that have. Node.Forget accepts each of them. n.mu is held.
-func (n *Node) rememberedMembersLocked(issuers []string) (names []string) {
-	j := n.joiner
-	for name, p := range j.absent.peers {
-		if j.remembersLocked(name) && (j.expected[name] && p.Status != peercache.StatusLeft || slices.Contains(issuers, name)) {
+// that have. Node.Forget accepts each of them.
+func (c *contacts) rememberedMembersLocked(issuers []string) (names []string) {
+	for name, p := range c.absent.peers {
+		if c.remembersLocked(name) && (c.expected[name] && p.Status != peercache.StatusLeft || slices.Contains(issuers, name)) {
 			names = append(names, name)
 		}
 	}
@@ -109,4 +103,19 @@ func (a *absent) expectedMembers() map[string]bool {
 		}
 	}
 	return expected
+}
+
+// isFormerLeafLocked reports whether this node was a leaf before its restart, and has not reached a member since. With
+// LeafAuto, such a node becomes a leaf again only after a failed dial-back. A former leaf is recognized by having saved
+// addresses for rejoining but no saved member list.
+func (c *contacts) isFormerLeafLocked() bool {
+	if c.identity == nil || c.settings.Leaf != LeafAuto || c.settings.Observer || c.absent.wasMember || c.roster.HasMetPeer() {
+		return false
+	}
+	for _, p := range c.absent.peers {
+		if p.Status != peercache.StatusUnknown {
+			return false
+		}
+	}
+	return len(c.absent.peers) > 0 && c.table.CountListed(roster.Failed) == 0
 }

@@ -15,14 +15,14 @@ func TestObserverHasNotJoinedUntilItsOnlyMemberAnswers(t *testing.T) {
 	must(t, gone.Close())
 	observer := start(t, "observer", asObserver)
 	member := roster.New(addr, nil, wirefmt.Metadata{Name: "gone", Instance: 1, Epoch: 1}, nil)
-	observer.mu.Lock()
-	observer.storeLocked(member.With(roster.Alive))
-	observer.mu.Unlock()
+	observer.roster.Lock()
+	observer.roster.StoreLocked(member.With(roster.Alive))
+	observer.roster.Unlock()
 
 	if !observer.joiner.checkOnlyMember(t.Context()) {
 		t.Error("the observer will not ask again")
 	}
-	if err := observer.checkJoined(); !wiring.IsNotJoined(err) {
+	if err := observer.contacts.checkJoined(); !wiring.IsNotJoined(err) {
 		t.Errorf("got %v, want an error for a node that has not joined", err)
 	}
 }

@@ -12,8 +12,11 @@ import (
 	"sync"
 	"time"
 
+	"github.com/parley-mesh/parley/cluster/internal/homeconn"
+	"github.com/parley-mesh/parley/cluster/internal/leaf"
 	"github.com/parley-mesh/parley/cluster/internal/mlnet"
 	"github.com/parley-mesh/parley/cluster/internal/pace"
+	"github.com/parley-mesh/parley/cluster/internal/part"
 	"github.com/parley-mesh/parley/cluster/internal/redial"
 	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/cluster/internal/seeds"
@@ -40,12 +43,11 @@ const (
 //
 // The same goroutine serves requestExchange, stores the member list, and expires departed members.
 func (j *joiner) rejoin() {
-	n := j.node
-	p := n.settings.profile
+	p := j.settings.profile
 	backoff := await.Backoff{Min: p.rejoinMin, Max: p.rejoinMax}
 	next := time.Now().Add(backoff.Next())
 	wake := next
-	changed := n.view.nextVersion()
+	changed := j.roster.NextVersion()
 	for {
 		select {
 		case <-time.After(time.Until(wake)):
@@ -53,22 +55,24 @@ func (j *joiner) rejoin() {
 			changed = nil
 			wake = time.Now().Add(min(time.Until(wake), p.rejoinMin)) // wait briefly, because changes come in bursts
 			continue
-		case <-j.rejoinNow:
+		case <-j.roster.RejoinRequests():
 			// A member has gone missing or a retry may now succeed, so restart the backoff.
-			backoff = await.Backoff{Min: n.timing.scaled(p.rejoinMin), Max: p.rejoinMax}
+			backoff = await.Backoff{Min: j.clock.Scaled(p.rejoinMin), Max: p.rejoinMax}
 			if soon := time.Now().Add(backoff.Next()); soon.Before(next) || next.Before(time.Now()) {
 				next = soon
 			}
 		case addr := <-j.exchangeNow:
 			j.repair(addr)
-		case <-n.ctx.Done():
+		case <-j.ctx.Done():
 			return
 		}
-		changed = n.view.nextVersion()
+		changed = j.roster.NextVersion()
 		j.savePeers()
-		n.homes.seekSecondOpinion()
-		if n.transport.Hidden.Load() {
-			wake = time.Now().Add(p.recheck) // the first join wakes the loop through rejoinNow
+		if member := j.leaf.SecondOpinion(); member != nil {
+			j.trust.Consult(j.dialer.Addr(member))
+		}
+		if j.transport.Hidden.Load() {
+			wake = time.Now().Add(p.recheck) // the first join wakes the loop through Roster.RequestRejoin
 			continue
 		}
 		if time.Now().Before(next) {
@@ -76,22 +80,22 @@ func (j *joiner) rejoin() {
 			wake = next
 			continue
 		}
-		n.expire()
-		round := j.retry(n.ctx)
+		j.expire()
+		round := j.retry(j.ctx)
 		// Do not reset the backoff in a large cluster, where rounds are expensive. A departure still resets it through
-		// rejoinNow.
-		if !round.Busy && n.view.gossiping() <= smallCluster {
+		// Roster.RequestRejoin.
+		if !round.Busy && j.roster.Gossiping() <= part.SmallCluster {
 			backoff.Reset()
 		}
 		delay := backoff.Next()
 		if round.Restarting {
-			delay = min(delay, pace.Jitter(n.timing.scaled(p.rejoinMax/3)))
+			delay = min(delay, pace.Jitter(j.clock.Scaled(p.rejoinMax/3)))
 		}
 		next = time.Now().Add(delay)
 		switch {
-		case n.homes.isSleeping():
+		case j.leaf.IsSleeping():
 			// A leaf that is saving power tries its seeds only when it wakes up to contact its homes.
-			wake = n.ticker.After(time.Now(), powerSaveInterval)
+			wake = j.clock.After(time.Now(), homeconn.PowerSaveInterval)
 		case round.Busy:
 			wake = next
 		default:
@@ -101,18 +105,17 @@ func (j *joiner) rejoin() {
 }
 
 func (j *joiner) retry(ctx context.Context) redial.Round {
-	n := j.node
-	if n.checkJoined() != nil && n.sharing.joins.Load() == 0 {
-		defer n.sharing.beginJoin()() // a state must not count as synced while the member list is still arriving
+	if j.checkJoined() != nil && j.sharing.joins.Load() == 0 {
+		defer j.sharing.beginJoin()() // a state must not count as synced while the member list is still arriving
 	}
-	n.homes.forgetUnlisted()
+	j.presence.ForgetUnlisted()
 	c := j.census()
 	needsSeed := j.needsSeed(c)
 	j.resolveDueSeeds(ctx, needsSeed)
 	j.updateTargets()
 	// After an identity change, such as "parley ca sync", retry the addresses that seemed to belong to another CA.
-	if n.identity != nil && j.dialedIdentity != n.identity.Changed() {
-		j.dialedIdentity = n.identity.Changed()
+	if j.identity != nil && j.dialedIdentity != j.identity.Changed() {
+		j.dialedIdentity = j.identity.Changed()
 		j.targets.RetryForeign()
 	}
 	j.noticeMove()
@@ -122,7 +125,7 @@ func (j *joiner) retry(ctx context.Context) redial.Round {
 	}
 	j.catchUpIfDue(ctx)
 	j.listExpectedAsFailed()
-	apart := n.homes.introduce()
+	apart := j.leaf.Introduce()
 	isPending := j.checkOnlyMember(ctx)
 	round.Busy = round.Busy || apart || isPending || needsSeed && j.hasUnresolvedSeed()
 	return round
@@ -133,51 +136,36 @@ func (j *joiner) retry(ctx context.Context) redial.Round {
 func (j *joiner) needsSeed(c census) bool { return c.peers == 0 || j.seeds.Waiting() }
 
 func (j *joiner) retryBudget(c census) redial.Cluster {
-	n := j.node
-	budget := redial.Cluster{Nodes: c.peers + 1, Interval: routineProbes * n.settings.probeInterval()}
-	if n.isLeaf() {
-		budget.Nodes = max(1, n.view.living())
+	budget := redial.Cluster{Nodes: c.peers + 1, Interval: routineProbes * j.clock.Probe}
+	if j.roster.IsLeaf() {
+		budget.Nodes = max(1, j.roster.Living())
 	}
-	if n.savesPower() {
+	if j.savesPower() {
 		budget.Interval = savingInterval
 	}
 	return budget
 }
 
 func (j *joiner) idleTime(round redial.Round) time.Duration {
-	n := j.node
 	rest := j.seeds.UntilDue(j.seedSchedule(false))
 	if round.IdleDelay > 0 {
 		rest = min(rest, round.IdleDelay)
 	}
-	n.mu.RLock()
-	defer n.mu.RUnlock()
-	if n.homes.countLocked() == 1 {
-		rest = min(rest, isolatedHomeCheckRate.Every)
+	j.roster.RLock()
+	defer j.roster.RUnlock()
+	if len(j.dialer.conns.OwnLocked()) == 1 {
+		rest = min(rest, leaf.SecondOpinionInterval)
 	}
-	for r := range n.table.Listed() {
-		if isRevoked(r) {
+	for r := range j.table.Listed() {
+		if r.IsRevoked() {
 			rest = min(rest, revokedRetention-time.Since(r.Since))
 		}
 	}
 	return rest
 }
 
-func (j *joiner) wakeRejoin() { await.Signal(j.rejoinNow) }
-
-// requestExchange asks the rejoin loop to exchange states with addr. It does nothing if a request is already pending.
-func (j *joiner) requestExchange(addr netip.AddrPort) { trySend(j.exchangeNow, addr) }
-
-func trySend[T any](c chan T, v T) {
-	select {
-	case c <- v:
-	default:
-	}
-}
-
 func (j *joiner) dialTargets(ctx context.Context, targets []redial.Target) {
-	n := j.node
-	wasAlone := n.view.isAlone()
+	wasAlone := j.roster.IsAlone()
 	if slices.ContainsFunc(targets, func(t redial.Target) bool { return t.Seed }) {
 		defer j.beginSeedJoin()()
 	}
@@ -185,7 +173,7 @@ func (j *joiner) dialTargets(ctx context.Context, targets []redial.Target) {
 	errs := j.inBackground(ctx, len(targets), func(ctx context.Context, i int) error {
 		t := &targets[i]
 		err := j.joinTarget(ctx, t.Addr, t)
-		if outcomeOf(err) == redial.Rejected && err != errLoopedBack && t.Seed && t.Name == "" && j.hasReachedMemberAt(t.Addr) {
+		if outcomeOf(err) == redial.Rejected && err != mlnet.ErrLoopedBack && t.Seed && t.Name == "" && j.hasReachedMemberAt(t.Addr) {
 			// One node behind a balancer may be starting or stopping. In a large cluster, the seed would be reported as
 			// dead for a long time.
 			err = j.joinTarget(ctx, t.Addr, t)
@@ -195,7 +183,7 @@ func (j *joiner) dialTargets(ctx context.Context, targets []redial.Target) {
 	alive := j.census().alive
 	for i, err := range errs {
 		t := targets[i]
-		if ctx.Err() != nil || errors.Is(err, errOutrun) {
+		if ctx.Err() != nil || errors.Is(err, mlnet.ErrOutrun) {
 			continue // an interrupted attempt is not the target's fault
 		}
 		outcome := outcomeOf(err)
@@ -209,19 +197,19 @@ func (j *joiner) dialTargets(ctx context.Context, targets []redial.Target) {
 		if t.Name != "" {
 			attrs = append(attrs, "peer", t.Name)
 		}
-		member := n.current(t.Name)
+		member := j.roster.Current(t.Name)
 		switch {
-		case err == nil && (t.Seed && alive[t.Addr] || wasAlone && !n.view.isAlone()):
-			n.log.Info("rejoined", attrs...)
+		case err == nil && (t.Seed && alive[t.Addr] || wasAlone && !j.roster.IsAlone()):
+			j.log.Info("rejoined", attrs...)
 		case err == nil, errors.Is(err, ErrSelf):
 		case outcome == redial.Foreign:
-			n.log.Info("a node of another CA has the address of a former member, so it is no longer retried", append(attrs, "err", err)...)
+			j.log.Info("a node of another CA has the address of a former member, so it is no longer retried", append(attrs, "err", err)...)
 			continue
 		case t.Seed || t.Failed || errors.As(err, new(*foreignError)): // do not log members that left, which are expected to be unreachable
-			n.rejoinLog.Line(t.Addr.String(), slog.LevelInfo, "cannot reach a node; retrying", append(attrs, "err", err)...)
+			j.rejoinLog.Line(t.Addr.String(), slog.LevelInfo, "cannot reach a node; retrying", append(attrs, "err", err)...)
 		}
 		if err != nil && t.Failed && member != nil {
-			n.dialer.Search(member) // the member may answer at another of its addresses
+			j.dialer.Search(member) // the member may answer at another of its addresses
 		}
 	}
 }
@@ -255,15 +243,14 @@ func (j *joiner) attempt(ctx context.Context, addrs ...netip.AddrPort) []error {
 }
 
 func (j *joiner) inBackground(ctx context.Context, count int, join func(context.Context, int) error) []error {
-	n := j.node
-	limit := n.timing.scaled(n.settings.profile.retryDial)
+	limit := j.clock.Scaled(j.settings.profile.retryDial)
 	return j.staggered(ctx, count, limit, func(ctx context.Context, i int) error {
-		n.count(&n.stats.RejoinAttempts)
-		ctx, cancel := mlnet.WithRoundTripTimeout(ctx, limit, exchangeTrips)
+		j.count(&j.stats.RejoinAttempts)
+		ctx, cancel := mlnet.WithRoundTripTimeout(ctx, limit, mlnet.ExchangeTrips)
 		defer cancel()
 		err := join(ctx, i)
 		if err == nil {
-			n.count(&n.stats.RejoinSuccesses)
+			j.count(&j.stats.RejoinSuccesses)
 		}
 		return err
 	})
@@ -279,17 +266,15 @@ type census struct {
 }
 
 func (j *joiner) census() census {
-	j.node.mu.RLock()
-	defer j.node.mu.RUnlock()
+	j.roster.RLock()
+	defer j.roster.RUnlock()
 	return j.censusLocked()
 }
 
-// Node.mu is held.
 func (j *joiner) censusLocked() census {
-	n := j.node
 	c := census{alive: make(map[netip.AddrPort]bool)}
-	records := slices.Collect(n.table.Gossipers())
-	if own := n.table.Current(n.name); own != nil && own.Key == n.key && own.Leaf {
+	records := slices.Collect(j.table.Gossipers())
+	if own := j.table.Current(j.name); own != nil && own.Key == j.key && own.Leaf {
 		records = append(records, own)
 	}
 	for _, r := range records {
@@ -299,13 +284,13 @@ func (j *joiner) censusLocked() census {
 		// An address at which r was reached, but which r does not advertise, may lead to other nodes next time. Leaves and
 		// observers leave it to the members to find those.
 		addrs := r.Addrs()
-		if r.Key != n.key && (n.settings.Observer || n.selfLocked().Leaf) {
-			addrs = n.dialer.Candidates(r)
+		if r.Key != j.key && (j.settings.Observer || j.roster.IsLeaf()) {
+			addrs = j.dialer.Candidates(r)
 		}
 		for _, addr := range addrs {
 			c.alive[addr] = true
 		}
-		if r.Key != n.key {
+		if r.Key != j.key {
 			c.peers++
 		}
 	}
@@ -313,9 +298,8 @@ func (j *joiner) censusLocked() census {
 }
 
 func (j *joiner) departedAddresses() (map[netip.AddrPort]redial.Target, census) {
-	n := j.node
-	n.mu.RLock()
-	defer n.mu.RUnlock()
+	j.roster.RLock()
+	defer j.roster.RUnlock()
 	c := j.censusLocked()
 	targets := make(map[netip.AddrPort]redial.Target)
 	isAnyDisplaced := false // a live member has the address of a departed one
@@ -331,9 +315,9 @@ func (j *joiner) departedAddresses() (map[netip.AddrPort]redial.Target, census) 
 			add(redial.Target{Addr: addr, Name: p.Name, Since: p.Since})
 		}
 	}
-	for r := range n.table.Gossipers() {
-		if r.Status == roster.Failed && !isRevoked(r) {
-			add(redial.Target{Addr: n.dialer.Addr(r), Name: r.Name, Since: r.Since, Failed: true})
+	for r := range j.table.Gossipers() {
+		if r.Status == roster.Failed && !r.IsRevoked() {
+			add(redial.Target{Addr: j.dialer.Addr(r), Name: r.Name, Since: r.Since, Failed: true})
 		}
 	}
 	for addr, since := range j.absent.vacated {
@@ -345,7 +329,6 @@ func (j *joiner) departedAddresses() (map[netip.AddrPort]redial.Target, census) 
 }
 
 func (j *joiner) updateTargets() {
-	n := j.node
 	departed, c := j.departedAddresses()
 	targets := make(map[netip.AddrPort]redial.Target)
 	for addr, t := range departed {
@@ -366,7 +349,7 @@ func (j *joiner) updateTargets() {
 	entries, needsSeed := j.seeds.Entries(), j.needsSeed(c)
 	for _, e := range entries {
 		for _, addr := range e.Addrs {
-			if !c.alive[addr] && (!e.Implicit || !n.settings.Observer || c.peers == 0) {
+			if !c.alive[addr] && (!e.Implicit || !j.settings.Observer || c.peers == 0) {
 				t := departed[addr]
 				t.Addr, t.Seed, t.Urgent = addr, true, needsSeed
 				targets[addr] = t
@@ -382,16 +365,15 @@ func (j *joiner) updateTargets() {
 
 // isOwnAddress is a cheaper Node.isSelf that checks only loopback addresses with this node's port.
 func (j *joiner) isOwnAddress(addr netip.AddrPort) bool {
-	return addr.Port() == j.node.transport.Bound.Port() && addr.Addr().IsLoopback() && j.node.isSelf(addr)
+	return addr.Port() == j.transport.Bound.Port() && addr.Addr().IsLoopback() && j.isSelf(addr)
 }
 
 // shouldDial reports whether this node redials a departed member itself, rather than relying on other nodes.
 func (j *joiner) shouldDial(t redial.Target, c census) bool {
-	n := j.node
 	switch {
-	case n.isLeaf():
-		return n.homes.mustDial(t.Name, t.Failed, t.Since)
-	case n.settings.Observer:
+	case j.roster.IsLeaf():
+		return j.leaf.MustDial(t.Name, t.Failed, t.Since)
+	case j.settings.Observer:
 		return t.Failed || c.peers == 0
 	}
 	return true
@@ -450,8 +432,8 @@ func pick(addrs []netip.AddrPort, most int) []netip.AddrPort {
 // is resolved sooner. In a large cluster, only a random few nodes resolve it early, because a lookup may call a cloud
 // API.
 func (j *joiner) seedSchedule(needsSeed bool) seeds.Schedule {
-	s := seeds.Schedule{Always: needsSeed, Routine: j.node.settings.profile.recheck}
-	if rand.IntN(max(1, j.node.view.living())) < smallCluster {
+	s := seeds.Schedule{Always: needsSeed, Routine: j.settings.profile.recheck}
+	if rand.IntN(max(1, j.roster.Living())) < part.SmallCluster {
 		s.Restart = redial.RestartWindow
 	}
 	return s
@@ -467,7 +449,7 @@ func (j *joiner) resolveDueSeeds(ctx context.Context, needsSeed bool) {
 			}
 			j.seeds.Resolved(s, addrs, err)
 			if err != nil && !errors.Is(err, ErrSelf) {
-				j.node.rejoinLog.Line("seed "+s.Text, slog.LevelInfo, "cannot use a seed; retrying", "seed", s.Text, "err", err)
+				j.rejoinLog.Line("seed "+s.Text, slog.LevelInfo, "cannot use a seed; retrying", "seed", s.Text, "err", err)
 			}
 		})
 	}
@@ -480,4 +462,26 @@ func (j *joiner) hasUnresolvedSeed() bool {
 	return slices.ContainsFunc(j.seeds.Entries(), func(e seeds.Entry) bool {
 		return len(e.Addrs) == 0 && !(errors.Is(e.Err, ErrSelf) && addressOf(e.Seed).IsValid())
 	})
+}
+
+// repair exchanges states with a member whose list differs, or that needs to refute a report of its failure.
+func (j *joiner) repair(addr netip.AddrPort) {
+	j.count(&j.stats.Repairs)
+	before := j.roster.Version()
+	err := j.attempt(j.ctx, addr)[0]
+	j.log.Debug("exchanged states to repair a member list", "addr", addr.String(), "err", err)
+	if j.roster.Version() != before {
+		j.exchanges.comparison.noteHelped(time.Now().Add(j.exchanges.repairDelay()))
+	}
+}
+
+// expire drops what has been kept for long enough.
+func (j *joiner) expire() {
+	j.enforcer.unlistRevoked()
+	j.expireAbsent()
+	j.roster.Lock()
+	defer j.roster.Unlock()
+	j.roster.ExpireLocked(LeftRetention, FailedRetention)
+	j.timing.forgetExpiredLocked()
+	j.dialer.ExpireLocked(j.table)
 }

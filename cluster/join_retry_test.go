@@ -20,7 +20,7 @@ func TestRepeatedWakeupsDoNotPostponeRejoin(t *testing.T) {
 		defer tick.Stop()
 		testwait.For(t, "three rounds were made", func() bool {
 			<-tick.C
-			n.joiner.wakeRejoin()
+			n.roster.RequestRejoin()
 			return n.Stats().RejoinAttempts >= 3
 		})
 	})
@@ -31,16 +31,16 @@ func TestOldFailuresAreSeldomDialled(t *testing.T) {
 	testwait.Heavy(t)
 	simulated(t, func(t *testing.T) {
 		n := start(t, "a", onLAN, withLog(&recorder{}))
-		n.mu.Lock()
+		n.roster.Lock()
 		for i := range 1400 {
 			r := testRecord(fmt.Sprint("node", i), 1, 1, Alive)
 			r.Addr = netip.AddrPortFrom(loopback, uint16(i+1))
 			if i < 400 {
 				r.Status, r.Since = roster.Failed, time.Now().Add(-3*time.Hour)
 			}
-			n.table.Put(r)
+			n.roster.StoreLocked(r)
 		}
-		n.mu.Unlock()
+		n.roster.Unlock()
 		time.Sleep(5 * time.Minute)
 		if dials := n.Stats().RejoinAttempts; dials > 10 {
 			t.Errorf("got %d dials in five minutes, want at most 10", dials)
@@ -52,9 +52,9 @@ func TestExpiredMemberIsNotDialled(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		n, r := start(t, "a"), testRecord("b", 1, 1, Failed)
 		r.Addr, r.Since = netip.AddrPortFrom(loopback, 1), time.Now().Add(5*time.Second-FailedRetention)
-		n.mu.Lock()
-		n.storeLocked(r)
-		n.mu.Unlock()
+		n.roster.Lock()
+		n.roster.StoreLocked(r)
+		n.roster.Unlock()
 		time.Sleep(30 * time.Second)
 		before := n.Stats().RejoinAttempts
 		if time.Sleep(30 * time.Second); before == 0 || n.Stats().RejoinAttempts != before {

@@ -8,6 +8,7 @@ import (
 	"net/netip"
 	"slices"
 
+	"github.com/parley-mesh/parley/cluster/internal/mlnet"
 	"github.com/parley-mesh/parley/cluster/internal/seeds"
 	"github.com/parley-mesh/parley/internal/auth/redact"
 	"github.com/parley-mesh/parley/internal/net/discover"
@@ -51,13 +52,16 @@ func (j *joiner) seedStatus() (status []SeedStatus) {
 	return status
 }
 
+// errNoOtherNode replaces ErrLoopedBack in a seed's status, where ErrSelf would mean that no other node is expected.
+var errNoOtherNode = errors.New(mlnet.ErrLoopedBack.Error())
+
 // noteSeedFailure records a failed attempt in the seed's status. A seed that led only to this node has failed only while
 // the node is alone, because a healthy balancer does that now and then, and a forwarded port always.
 func (j *joiner) noteSeedFailure(s seed, err error) {
 	switch {
-	case !errors.Is(err, errLoopedBack):
+	case !errors.Is(err, mlnet.ErrLoopedBack):
 		j.seeds.Failed(s, err)
-	case j.node.view.isAlone():
+	case j.roster.IsAlone():
 		j.seeds.Failed(s, errNoOtherNode)
 	default:
 		j.seeds.LedToSelf(s)
@@ -113,23 +117,22 @@ func (c *Config) parseSeeds(texts []string) (parsed []seed, err error) {
 // resolveSeed returns the addresses of s. It omits this node's own address, and seeds that could not connect back to
 // this node.
 func (j *joiner) resolveSeed(ctx context.Context, s seed) ([]netip.AddrPort, error) {
-	n := j.node
-	if s.Source.Kind == discover.MDNS && !n.settings.Observer && !n.isLeaf() {
+	if s.Source.Kind == discover.MDNS && !j.settings.Observer && !j.roster.IsLeaf() {
 		if err := j.answerMulticast(s.Source.Arg); err != nil {
 			return nil, err
 		}
 	}
-	finder := discover.Finder{From: n.reachability.localAddr().Addr(), Run: n.settings.SeedCommand}
-	addrs, err := s.Addresses(ctx, n.settings.lookupSeed, finder, func(err error) {
-		n.quiet.Warn("skipped malformed addresses in a seed's list", "seed", s.Text, "first", err)
+	finder := discover.Finder{From: j.reach.LocalAddr().Addr(), Run: j.settings.SeedCommand}
+	addrs, err := s.Addresses(ctx, j.settings.lookupSeed, finder, func(err error) {
+		j.quiet.Warn("skipped malformed addresses in a seed's list", "seed", s.Text, "first", err)
 	})
 	var usable []netip.AddrPort
 	for _, addr := range addrs {
-		switch {
-		case n.isSelf(addr):
+		switch hopeless := j.reach.CheckSeed(addr); {
+		case j.isSelf(addr):
 			err = ErrSelf
-		case n.reachability.advertisesLoopbackTo(addr) && n.reachability.whyNoLeaf() != nil:
-			err = &DialBackError{Addr: n.address(), Cause: errLoopback, NoLeaf: n.reachability.whyNoLeaf()}
+		case hopeless != nil:
+			err = hopeless
 		default:
 			usable = append(usable, addr)
 		}
@@ -143,17 +146,16 @@ func (j *joiner) resolveSeed(ctx context.Context, s seed) ([]netip.AddrPort, err
 // answerMulticast makes the node answer mDNS queries for name until it stops. A responder that fails or
 // is stopped is replaced when the seed is next used.
 func (j *joiner) answerMulticast(name string) error {
-	n := j.node
 	if _, ok := j.responders.LoadOrStore(name, context.CancelFunc(func() {})); ok {
 		return nil
 	}
 	opened := make(chan error, 1)
-	started := n.spawn(func() {
+	started := j.spawn(func() {
 		defer j.responders.Delete(name)
-		r, err := discover.Listen(name, n.instance, n.reachability.localAddr())
+		r, err := discover.Listen(name, j.instance, j.reach.LocalAddr())
 		opened <- err
 		if err == nil {
-			ctx, stop := context.WithCancel(n.ctx)
+			ctx, stop := context.WithCancel(j.ctx)
 			defer stop()
 			j.responders.Store(name, stop)
 			r.Serve(ctx)

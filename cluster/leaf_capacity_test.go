@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
@@ -92,7 +93,7 @@ func TestLeavesMoveToARestartedHome(t *testing.T) {
 		s.servers[2] = s.join("s3")
 		s.watchHomes(2, time.Minute)
 		loads := s.loads()
-		if slices.Max(loads)-slices.Min(loads) > minImbalance+leaves/imbalanceDivisor || loads[0]+loads[1]+loads[2] != 2*leaves {
+		if slices.Max(loads)-slices.Min(loads) > 4+leaves/10 || loads[0]+loads[1]+loads[2] != 2*leaves {
 			t.Errorf("a minute after s3 returned: got loads %v, want them balanced and two homes per leaf", loads)
 		}
 	})
@@ -116,8 +117,12 @@ func TestLeavesOfALargeHomeSpreadTheirRedials(t *testing.T) {
 		s.addLeaves(24)
 		time.Sleep(30 * time.Second)
 		lost := s.servers[2]
-		lost.homeServer.balancer.leaves.Store(int64(window / redialTimePerLeaf))
-		time.Sleep(2 * lost.settings.heartbeatInterval()) // the leaves learn the window from a heartbeat echo
+		lost.roster.RLock()
+		for _, leaf := range lost.conns.Leaves {
+			leaf.Send(wire.FrameRedialWindow, wire.RedialWindow(window)) // as a home with 10,000 leaves does
+		}
+		lost.roster.RUnlock()
+		time.Sleep(time.Second)
 		orphans := lost.Reach().Guests
 		must(t, lost.Close())
 		waiting := func() int {

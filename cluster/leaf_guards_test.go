@@ -14,10 +14,13 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/parley-mesh/parley/cluster/internal/control"
 	"github.com/parley-mesh/parley/cluster/internal/dial"
+	"github.com/parley-mesh/parley/cluster/internal/home"
+	"github.com/parley-mesh/parley/cluster/internal/homeconn"
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/internal/auth/pki"
 	"github.com/parley-mesh/parley/internal/await"
@@ -99,7 +102,7 @@ func (s *guardSite) setFile(name, text string, nodes ...*Node) {
 // connectRequest returns a valid request by from to connect to the gossip port of leaf a, meeting at the named node.
 func (s *guardSite) connectRequest(from *Node, meet string) wire.ConnectRequest {
 	s.t.Helper()
-	request, err := from.dialer.NewConnectRequest(s.a.record(s.a.key), 0, meet)
+	request, err := from.dialer.NewConnectRequest(s.a.roster.Self(), 0, meet)
 	must(s.t, err)
 	return request
 }
@@ -118,7 +121,7 @@ func (s *guardSite) callBacksAfter(calls ...wire.ConnectRequest) int {
 	s.t.Helper()
 	before := s.a.Stats().Leaves.CallBacks
 	for _, request := range calls {
-		must(s.t, s.home1.dialer.sendByHome(s.a.record(s.a.key), wire.UserMsg(wire.MsgConnect, request.Append(nil))))
+		must(s.t, s.home1.dialer.sendByHome(s.a.roster.Self(), wire.UserMsg(wire.MsgConnect, request.Append(nil))))
 	}
 	time.Sleep(100 * time.Millisecond)
 	return int(s.a.Stats().Leaves.CallBacks - before)
@@ -187,7 +190,7 @@ func (s *guardSite) dial(from *Node, to, service string) net.Conn {
 
 // dialPort uses any route if via is empty.
 func (s *guardSite) dialPort(from *Node, via string, to *Node, port uint16) (net.Conn, error) {
-	return from.dialer.Dialer.Dial(s.t.Context(), dial.Request{To: from.record(to.key), Port: port, Via: via})
+	return from.dialer.Dialer.Dial(s.t.Context(), dial.Request{To: from.roster.Record(to.key), Port: port, Via: via})
 }
 
 func closesSoon(conn net.Conn) bool {
@@ -319,19 +322,22 @@ func TestReplayedSpliceRequestsDoNotUseUpRateLimit(t *testing.T) {
 func TestDialBacksAtOtherHostsAreLimited(t *testing.T) {
 	withGuardSite(t, func(t *testing.T, s *guardSite) {
 		ask := func(from *Node, addr string) error {
-			_, err := from.reachability.checkDialBack(t.Context(), s.server.address(), netip.MustParseAddrPort(addr), time.Millisecond)
+			_, err := from.dialer.Check(t.Context(), s.server.address(), func(time.Duration, netip.AddrPort) wire.Check {
+				return wire.Check{Addr: netip.MustParseAddrPort(addr), Token: wire.NewToken(), Timeout: time.Millisecond}
+			})
 			return err
 		}
 		linkLocal := s.bystander("169.254.7.7:80", s.server)
 		must(t, ask(s.b, "169.254.7.7:80"))
+		const burst = 16
 		answered := 0
-		for i := range 4 * checkRate.Burst {
+		for i := range 4 * burst {
 			if ask(s.a, fmt.Sprintf("10.0.1.%d:22", 1+i)) == nil {
 				answered++
 			}
 		}
-		if answered == 0 || answered > checkRate.Burst+1 || len(linkLocal()) > 0 {
-			t.Errorf("one name caused dials of %d hosts and %d of a link-local host, want 1 to %d and 0", answered, len(linkLocal()), checkRate.Burst+1)
+		if answered == 0 || answered > burst+1 || len(linkLocal()) > 0 {
+			t.Errorf("one name caused dials of %d hosts and %d of a link-local host, want 1 to %d and 0", answered, len(linkLocal()), burst+1)
 		}
 		must(t, ask(s.a, s.a.Addr()))
 		must(t, ask(s.b, "10.0.1.1:22"))
@@ -364,7 +370,7 @@ func TestHomeIsNoOpenRelay(t *testing.T) {
 		})
 		passed := func(msg []byte) int {
 			before := len(large)
-			must(t, s.a.dialer.sendByHome(gone.record(gone.key), msg))
+			must(t, s.a.dialer.sendByHome(gone.roster.Self(), msg))
 			time.Sleep(10 * time.Millisecond)
 			return len(large) - before
 		}
@@ -384,18 +390,17 @@ func TestHomeIsNoOpenRelay(t *testing.T) {
 // deliverEntry makes n handle an entry as if the named home had sent it.
 func (s *guardSite) deliverEntry(home string, n *Node, entry wire.Entry) {
 	s.t.Helper()
-	n.mu.RLock()
-	at := slices.IndexFunc(n.presence.conns, func(from *homeConn) bool { return from.name == home })
-	from := n.presence.conns[at]
-	n.mu.RUnlock()
-	n.presence.handleEntry(from, entry)
+	n.roster.RLock()
+	at := slices.IndexFunc(n.conns.Homes, func(from *homeconn.Home) bool { return from.Name == home })
+	from := n.conns.Homes[at]
+	n.roster.RUnlock()
+	must(s.t, n.conns.Frames.Handle(from, wire.FrameEntry, entry.Append(nil)))
 }
 
 // entryAt returns the entry that a home sends to members about its leaf.
 func entryAt(home, leaf *Node) wire.Entry {
-	home.mu.RLock()
-	defer home.mu.RUnlock()
-	return home.homeServer.entryForWatcherLocked(leaf.key)
+	r := home.roster.Record(leaf.key)
+	return wire.Entry{Key: r.Key, Alive: true, Record: r.Raw, HomeList: r.HomeList.Append(nil)}
 }
 
 func TestOnlyItsPresentHomesKeepALeafListed(t *testing.T) {
@@ -412,7 +417,7 @@ func TestOnlyItsPresentHomesKeepALeafListed(t *testing.T) {
 
 		list := wire.HomeList{Number: 1 << 62, Homes: []string{"home2"}}
 		var err error
-		list.Seal, err = s.home2.identity.Seal(purposeHomeList, []byte(s.a.key), list.Signed())
+		list.Seal, err = s.home2.identity.Seal(wire.PurposeHomeList, []byte(s.a.key), list.Signed())
 		must(t, err)
 		forged := present
 		forged.HomeList = list.Append(nil)
@@ -427,14 +432,14 @@ func TestOnlyItsPresentHomesKeepALeafListed(t *testing.T) {
 
 func TestHomeCannotAlterLeafRecord(t *testing.T) {
 	withGuardSite(t, func(t *testing.T, s *guardSite) {
-		r := s.a.record(s.a.key)
+		r := s.a.roster.Self()
 		md := r.Metadata
 		md.Tags = map[string]string{"role": "admin"}
 		envelope := wirefmt.Record{Addr: r.Addr, Stamp: r.Stamp + 1}
 		var err error
 		envelope.Metadata, err = md.Append(nil)
 		must(t, err)
-		homesSeal, err := s.home1.identity.Seal(purposeRecord, envelope.Signed(nil))
+		homesSeal, err := s.home1.identity.Seal(wire.PurposeRecord, envelope.Signed(nil))
 		must(t, err)
 		for _, seal := range [][]byte{r.Seal, homesSeal} {
 			entry := entryAt(s.home1, s.a)
@@ -457,9 +462,13 @@ func TestSingleHomeCannotMarkNodeFailed(t *testing.T) {
 		s.deliverEntry("home1", s.server, wire.Entry{Key: s.home2.key})
 
 		// From here on, home1 sends the leaf no updates.
-		s.home1.mu.Lock()
-		s.home1.homeServer.leaves[s.a.key].pending = nil
-		s.home1.mu.Unlock()
+		synctest.Wait()
+		s.home1.home.Writers = append(s.home1.home.Writers, func(b []byte, c *home.Client) []byte {
+			if c.Record.Key == s.a.key {
+				return b[:0]
+			}
+			return b
+		})
 		s.join("newcomer", takesLeaves(-1))
 		time.Sleep(time.Minute)
 		s.wantStatus(s.a, "server", Alive)
@@ -497,17 +506,17 @@ func (s *guardSite) hello(from, home *Node, record []byte) (*control.Conn, error
 	conn, _, err := from.dialer.openControl(s.t.Context(), nil, home.address(), func() {})
 	must(s.t, err)
 	s.t.Cleanup(conn.Close)
-	hello := wire.Hello{HeartbeatInterval: maxHeartbeatInterval, Record: record, Level: wire.Level}
+	hello := wire.Hello{HeartbeatInterval: 30 * time.Second, Record: record, Level: wire.Level}
 	_, err = from.dialer.greet(s.t.Context(), conn, home.address(), wire.FrameHello, hello.Append(nil), wire.FrameWelcome)
 	return conn, err
 }
 
 func TestLeafCannotTakeOverControlConnectionOfAnother(t *testing.T) {
 	withGuardSite(t, func(t *testing.T, s *guardSite) {
-		clientOfA := func() *client {
-			s.home1.mu.RLock()
-			defer s.home1.mu.RUnlock()
-			return s.home1.homeServer.leaves[s.a.key]
+		clientOfA := func() *homeconn.Guest {
+			s.home1.roster.RLock()
+			defer s.home1.roster.RUnlock()
+			return s.home1.conns.Leaves[s.a.key]
 		}
 		before := clientOfA()
 		if _, err := s.hello(s.b, s.home1, recordOf(s.a)); err == nil || clientOfA() != before {
@@ -519,6 +528,7 @@ func TestLeafCannotTakeOverControlConnectionOfAnother(t *testing.T) {
 func TestHomeLimitsControlConnections(t *testing.T) {
 	withGuardSite(t, func(t *testing.T, s *guardSite) {
 		s.setFile(pki.FilePolicy, "node:home* home *", s.a, s.b) // keeps a and b away from the new home
+		const maxConnsOfName = 4
 		small := s.join("small", takesLeaves(maxConnsOfName+1))
 		admitted := func(name string, instances int) (count int) {
 			n := s.start(name, forcedLeaf)
@@ -631,7 +641,7 @@ func TestPolicyRestrictsHomes(t *testing.T) {
 			s.setFile(pki.FilePolicy, onlyHome1, s.a)
 			time.Sleep(time.Minute)
 			s.wantHomes(s.a, "home1")
-			if _, err := s.a.homes.connect(t.Context(), nil, s.home2.address(), func() {}); err == nil || !strings.Contains(err.Error(), "policy") {
+			if _, err := s.a.dialer.DialHome(t.Context(), nil, s.home2.address(), func() {}); err == nil || !strings.Contains(err.Error(), "policy") {
 				t.Errorf("connecting to home2: got %v, want a policy error", err)
 			}
 		})

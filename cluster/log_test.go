@@ -4,49 +4,20 @@ import (
 	"bytes"
 	"log"
 	"log/slog"
-	"strings"
 	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"github.com/parley-mesh/parley/cluster/internal/mlnet"
 	"github.com/parley-mesh/parley/internal/limit/ratelog"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
 
-func TestLogAdapter(t *testing.T) {
-	for _, c := range []struct {
-		line  string
-		level string
-		text  string
-	}{
-		{"[DEBUG] memberlist: Stream connection from=127.0.0.1:1", "DEBUG", `msg="Stream connection from=127.0.0.1:1"`},
-		{"[INFO] memberlist: Suspect node1~0123456789abcdef has failed, no acks received", "DEBUG", `msg="Suspect node1 has failed, no acks received"`},
-		{"[WARN] memberlist: Refuting a suspect message (from: node2~fedcba9876543210)", "INFO", `(from: node2)`},
-		{"[WARN] memberlist: ignoring alive message for 'x': no", "DEBUG", "ignoring"},
-		{"[WARN] memberlist: handler queue full, dropping message (3)", "WARN", "handler queue full"},
-		{"[ERR] memberlist: Push/Pull with node1~0123456789abcdef failed: EOF", "INFO", "Push/Pull with node1 failed"},
-		{"[ERR] memberlist: Decrypt packet failed: no installed keys", "WARN", "Decrypt packet failed"},
-		{"[ERROR] memberlist: Failed to encrypt local state: x", "ERROR", "Failed to encrypt"},
-		{"[ERR] memberlist: failed to receive and remove the stream label header: EOF from=1", "DEBUG", "label header"},
-		{"[WARN] memberlist: Was able to connect to node1~0123456789abcdef over TCP but UDP probes failed, network may be misconfigured", "WARN",
-			"to node1 over TCP but UDP probes failed: the two nodes have different gossip keys, or the network"},
-		{"Err: Could not set the deadline: x", "WARN", "deadline"},
-	} {
-		var out bytes.Buffer
-		a := newLogAdapter(slog.New(slog.NewTextHandler(&out, &slog.HandlerOptions{Level: slog.LevelDebug})).With("node", "n"))
-		log.New(a, "", 0).Print(c.line)
-		got := out.String()
-		if !strings.Contains(got, "level="+c.level+" ") || !strings.Contains(got, c.text) || !strings.Contains(got, "component=memberlist") || !strings.Contains(got, "node=n") {
-			t.Errorf("line %s\ngot %s\nwant level %s and %s", c.line, got, c.level, c.text)
-		}
-	}
-}
-
 func TestLogIsRateLimited(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := &recorder{}
-		a := newLogAdapter(r.logger(slog.LevelInfo))
+		a := mlnet.NewLogAdapter(r.logger(slog.LevelInfo), logInterval)
 		l := log.New(a, "", 0)
 		for range 100 {
 			l.Print("[ERR] memberlist: Decrypt packet failed: no installed keys from=10.0.0.9:1")
@@ -60,7 +31,7 @@ func TestLogIsRateLimited(t *testing.T) {
 		if !r.has("suppressed=99") {
 			t.Errorf("got lines %q, want one with suppressed=99", r.lines)
 		}
-		a.muted.Store(true)
+		a.Muted.Store(true)
 		l.Print("[WARN] memberlist: after the end")
 		if len(r.lines) != 3 {
 			t.Errorf("got %d lines after muting, want 3", len(r.lines))
@@ -72,18 +43,18 @@ func TestLogIsRateLimited(t *testing.T) {
 func TestMemberLogIsRateLimitedPerName(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := &recorder{}
-		n := &Node{memberLog: ratelog.NewLimited(r.logger(slog.LevelInfo), memberLines, logInterval)}
-		n.view = newView(n)
+		n := listing(nil)
+		n.memberLog = ratelog.NewLimited(r.logger(slog.LevelInfo), memberLines, logInterval)
 		for i := range uint64(100) {
-			n.view.emitLocked(EventJoined, testRecord("mallory", i+1, i, Alive))
-			n.view.emitLocked(EventLeft, testRecord("mallory", i+1, i, Left))
+			n.events.emitLocked(EventJoined, testRecord("mallory", i+1, i, Alive))
+			n.events.emitLocked(EventLeft, testRecord("mallory", i+1, i, Left))
 		}
-		n.view.emitLocked(EventJoined, testRecord("b", 1, 1, Alive))
+		n.events.emitLocked(EventJoined, testRecord("b", 1, 1, Alive))
 		if len(r.lines) != memberLines+1 || !r.has("member joined", "peer=b") {
 			t.Errorf("got %d lines, want %d including b's join: %q", len(r.lines), memberLines+1, r.lines)
 		}
 		time.Sleep(logInterval)
-		n.view.emitLocked(EventFailed, testRecord("mallory", 100, 100, Failed))
+		n.events.emitLocked(EventFailed, testRecord("mallory", 100, 100, Failed))
 		if !r.has("member failed", "suppressed=190") {
 			t.Errorf("got last line %q, want suppressed=190", r.lines[len(r.lines)-1])
 		}

@@ -148,9 +148,11 @@ func FuzzNotifyAlive(f *testing.F) {
 	d := callbacks(n)
 	f.Fuzz(func(t *testing.T, name string, meta, addr []byte, port uint16, version byte) {
 		peer := &memberlist.Node{Name: name, Meta: meta, Addr: addr, Port: port, PMin: 1, PMax: 5, PCur: version, DMax: 1}
-		own := n.record(n.key)
-		n.table, n.limiter = roster.NewTable(n.key, 4), pace.Limiter{} // forgets earlier inputs
-		n.table.Put(own)
+		// Forget earlier inputs.
+		own := n.roster.Self()
+		*n.table = *roster.Open(roster.Config{Key: n.key, MaxMembers: 4}).Table
+		n.limiter = pace.Limiter{}
+		n.roster.StoreLocked(own)
 		fuzzing.Allocs(t, len(name)+len(meta)+len(addr), func() { _ = d.NotifyAlive(peer) })
 		if d.NotifyAlive(peer) != nil || name == n.key {
 			return
@@ -186,7 +188,7 @@ func TestMaxMembers(t *testing.T) {
 			t.Fatal(err) // the rejection arrives only after Join
 		}
 		testwait.For(t, "it is refused", func() bool { return n.Stats().Rejected.Members > 0 })
-		testwait.For(t, "the rejected node logs the reason", func() bool { return log.has("a peer does not list this node", errFull.Error()) })
+		testwait.For(t, "the rejected node logs the reason", func() bool { return log.has("a peer does not list this node", roster.ErrFull.Error()) })
 		if _, known := n.Member("late"); known || len(n.Members()) != 3 {
 			t.Errorf("got members %v, want 3 without late", n.Members())
 		}
@@ -207,9 +209,9 @@ func TestProtocolOfKnownMemberIsChecked(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		ns := startCluster(t, "a", "b")
 		a, b := ns[0], ns[1]
-		a.mu.RLock()
+		a.roster.RLock()
 		known := a.table.Get(b.key)
-		a.mu.RUnlock()
+		a.roster.RUnlock()
 		claim := &memberlist.Node{
 			Name: b.key, Addr: known.Addr.Addr().AsSlice(), Port: known.Addr.Port(), Meta: known.Raw,
 			PMin: 1, PMax: 5, PCur: memberlistProtocol, DMax: 1,
@@ -228,11 +230,11 @@ func TestRepeatedAliveMessageReplacesTheRecordInsteadOfChangingIt(t *testing.T) 
 	simulated(t, func(t *testing.T) {
 		ns := startCluster(t, "a", "b")
 		a, b := ns[0], ns[1]
-		known := new(*a.record(b.key))
+		known := new(*a.roster.Record(b.key))
 		known.Gossiped = false
-		a.mu.Lock()
-		a.table.Put(known)
-		a.mu.Unlock()
+		a.roster.Lock()
+		a.roster.StoreLocked(known)
+		a.roster.Unlock()
 		alive := &memberlist.Node{
 			Name: b.key, Addr: known.Addr.Addr().AsSlice(), Port: known.Addr.Port(), Meta: known.Raw,
 			PMin: 1, PMax: 5, PCur: memberlistProtocol, DMax: protocol.GossipVersion,
@@ -245,7 +247,7 @@ func TestRepeatedAliveMessageReplacesTheRecordInsteadOfChangingIt(t *testing.T) 
 		if known.Gossiped {
 			t.Error("a record that readers may hold has changed")
 		}
-		if !a.record(b.key).Gossiped {
+		if !a.roster.Record(b.key).Gossiped {
 			t.Error("the stored record is not marked as gossiped")
 		}
 	})
@@ -305,7 +307,7 @@ func TestPacketsDuringStart(t *testing.T) {
 func TestIgnoredInstancesAreLimited(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		n := start(t, "a")
-		for i := range uint64(instanceRate.Burst + 10) {
+		for i := range uint64(roster.InstanceRate.Burst + 10) {
 			peer := aliveOf(t, &wirefmt.Metadata{Name: "b", Instance: i + 1})
 			n.transport.Inject(aliveMessage(peer.Name, 0, string(peer.Meta)))
 		}

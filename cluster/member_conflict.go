@@ -1,7 +1,6 @@
 package cluster
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -10,7 +9,10 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/parley-mesh/parley/cluster/internal/liveness"
+	"github.com/parley-mesh/parley/cluster/internal/part"
 	"github.com/parley-mesh/parley/cluster/internal/roster"
+	"github.com/parley-mesh/parley/cluster/internal/self"
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/internal/auth/charter"
 	"github.com/parley-mesh/parley/internal/await"
@@ -23,19 +25,24 @@ import (
 //
 // Such an instance may be a duplicate that is running by mistake, in which case one of the two must stop
 // (member_rival.go). It may also be an earlier instance of this node whose crash has not been detected yet. Gossip
-// cannot distinguish the two, so a liveness check decides. join_claim.go refuses most duplicates earlier.
+// cannot distinguish the two, so a liveness check decides. member_claim.go refuses most duplicates earlier.
 type conflicts struct {
-	node     *Node
+	*core
+	events    *events
+	dialer    *dialer
+	publisher *self.Publisher
+	liveness  *liveness.Source
+
+	surrenders  roster.Feed[error]           // this node has been stopped, and must be torn down; no lock is held
+	isReleased  atomic.Bool                  // this node is shutting down, so a newcomer may take its name
+	drainChecks await.KeyedSemaphore[string] // the instances that isDraining is asking
+
 	started  time.Time
-	reported atomic.Uint64  // the instance of the latest conflict event
-	seen     await.Notifier // notified when another instance with this node's name appears
-	// highest is the highest-ranked signed record of another instance that has outranked this node. That instance may
-	// have left since. Node.mu guards the field.
-	highest *roster.Record
+	reported atomic.Uint64 // the instance of the latest conflict event
 	// isSuccessor is set if the cluster knew this node's name, and had no running node with it, when this node joined.
 	isSuccessor atomic.Bool
 	// replaced is the set of instances from which this node has taken the name. It is never pruned, because a frozen
-	// instance may return at any time. Node.mu guards the field.
+	// instance may return at any time. The roster's lock guards the field.
 	replaced map[uint64]bool
 
 	resolving chan struct{}     // a lock for the fields below, held during checks
@@ -43,9 +50,10 @@ type conflicts struct {
 	raises    map[string]int    // how often this node has raised its epoch above each instance's
 }
 
-func newConflicts(n *Node) *conflicts {
+func newConflicts(c *core, e *events, d *dialer, p *self.Publisher, l *liveness.Source) *conflicts {
 	return &conflicts{
-		node: n, started: time.Now(), replaced: make(map[uint64]bool),
+		core: c, events: e, dialer: d, publisher: p, liveness: l,
+		started: time.Now(), replaced: make(map[uint64]bool),
 		resolving: make(chan struct{}, 1), resolved: make(map[string]uint64), raises: make(map[string]int),
 	}
 }
@@ -55,37 +63,33 @@ func newConflicts(n *Node) *conflicts {
 const maxRaises = 8
 
 func (c *conflicts) watch() {
-	n := c.node
-	for !n.stopping() {
-		seen := c.seen.Next()
-		_ = c.resolveAll(n.ctx)
+	for !c.stopping() {
+		seen := c.roster.NextRival()
+		_ = c.resolveAll(c.ctx)
 		select {
 		case <-seen:
-		case <-n.ctx.Done():
+		case <-c.ctx.Done():
 		}
 	}
 }
 
-func (c *conflicts) wake() { c.seen.Notify() }
-
 // resolveAll checks each new instance of this node's name. If this node has stopped, it returns the reason.
 func (c *conflicts) resolveAll(ctx context.Context) error {
-	n := c.node
 	select {
 	case c.resolving <- struct{}{}:
 		defer func() { <-c.resolving }()
 	case <-ctx.Done():
 		return context.Cause(ctx)
 	}
-	maps.DeleteFunc(c.resolved, func(key string, _ uint64) bool { return !n.record(key).Alive() })
-	for _, other := range c.otherInstances() {
-		if epoch, ok := c.resolved[other.Key]; ok && epoch == other.Epoch || n.stopping() || n.joiner.isReleased.Load() {
+	maps.DeleteFunc(c.resolved, func(key string, _ uint64) bool { return !c.roster.Record(key).Alive() })
+	for _, other := range c.roster.Rivals() {
+		if epoch, ok := c.resolved[other.Key]; ok && epoch == other.Epoch || c.stopping() || c.isReleased.Load() {
 			continue // a node that is shutting down does not contest its name, and may finish its work
 		}
-		timeout := n.settings.profile.retryDial
-		if other.Supersedes(n.record(n.key)) {
+		timeout := c.settings.profile.retryDial
+		if other.Supersedes(c.roster.Self()) {
 			// The other instance loses its name if it does not respond in time, so allow for a slow response.
-			timeout = n.settings.profile.dial
+			timeout = c.settings.profile.dial
 		}
 		outcome := c.askRival(ctx, other, timeout)
 		if ctx.Err() != nil {
@@ -94,28 +98,27 @@ func (c *conflicts) resolveAll(ctx context.Context) error {
 		c.resolved[other.Key] = other.Epoch
 		if reason := c.resolve(other, outcome); reason != nil {
 			advice := c.advice()
-			if n.identity != nil {
+			if c.identity != nil {
 				advice += ". Then restart the original if it has stopped"
 			}
-			n.surrender(other.Addr, fmt.Errorf("cluster: %w: %s now belongs to the node at %v (epoch %d), not to this node at %s (epoch %d, %v); %s",
-				ErrNameTaken, n.name, other.Addr, other.Epoch, n.Addr(), n.Epoch(), reason, advice))
+			c.surrender(other.Addr, fmt.Errorf("cluster: %w: %s now belongs to the node at %v (epoch %d), not to this node at %s (epoch %d, %v); %s",
+				ErrNameTaken, c.name, other.Addr, other.Epoch, c.address(), c.roster.Self().Epoch, reason, advice))
 		}
 	}
-	return context.Cause(n.ctx)
+	return context.Cause(c.ctx)
 }
 
 // advice explains how to resolve a conflict with a running node. Both nodes log the advice, because neither can tell
 // which of them is the original.
 func (c *conflicts) advice() string {
-	n := c.node
-	if n.identity == nil {
+	if c.identity == nil {
 		return "rename one of the two nodes"
 	}
-	files := n.identity.Dir()
-	if n.settings.DataDir != "" {
-		files += " and " + n.settings.DataDir
+	files := c.identity.Dir()
+	if c.settings.DataDir != "" {
+		files += " and " + c.settings.DataDir
 	}
-	holder := friend.Of(n.identity).Charter
+	holder := friend.Of(c.identity).Charter
 	if cert := holder.NodeCert(); cert != nil {
 		if grant, _ := holder.State().GrantOf(cert.Serial()); charter.IsPattern(grant.Name) {
 			return fmt.Sprintf("this name comes from the invitation for %s, so two machines have the same host name, or a disk was cloned. "+
@@ -133,8 +136,7 @@ func (c *conflicts) advice() string {
 
 // resolve acts on the outcome of askRival. It returns the reason why this node has lost its name to other, or nil.
 func (c *conflicts) resolve(other *roster.Record, outcome byte) error {
-	n := c.node
-	outranked := other.Supersedes(n.record(n.key))
+	outranked := other.Supersedes(c.roster.Self())
 	running := outcome == wire.Connected || outcome == wire.Older
 	if !(running && outranked) && !c.keepsName(other, outcome == wire.Older) {
 		return nil // this node is stopping
@@ -143,26 +145,26 @@ func (c *conflicts) resolve(other *roster.Record, outcome byte) error {
 	if running || outcome == wire.Yielded {
 		c.report(other)
 	} else if outcome == wire.NoAnswer {
-		n.mu.Lock()
-		n.markFailedLocked(other.Key)
-		n.declareLeftAfter(other.Key, spreadIntervals) // gossip the departure, so that members need not detect the crash
-		n.mu.Unlock()
+		c.roster.Lock()
+		c.roster.FailLocked(other.Key)
+		c.liveness.DeclareLeftAfter(other.Key, part.SpreadIntervals) // gossip the departure, so that members need not detect the crash
+		c.roster.Unlock()
 	}
 	switch {
 	case running && outranked:
 		return errors.New("the other node is running")
 	case running: // the other node will stop
 	case !outranked && outcome != wire.NoAnswer:
-		n.log.Info("took over the name from an earlier instance that is shutting down", "addr", addr, "epoch", other.Epoch)
+		c.log.Info("took over the name from an earlier instance that is shutting down", "addr", addr, "epoch", other.Epoch)
 	case !outranked:
 		// This is an ordinary restart after a crash.
-		n.log.Info("took over the name from an earlier instance that does not respond", "addr", addr, "epoch", other.Epoch)
-	case c.raises[other.Key] == maxRaises, other.Epoch == maxEpoch:
+		c.log.Info("took over the name from an earlier instance that does not respond", "addr", addr, "epoch", other.Epoch)
+	case c.raises[other.Key] == maxRaises, other.Epoch == self.MaxEpoch:
 		// The other node is probably running where this one cannot reach it, and is also raising its epoch.
 		return errors.New("the other node does not respond, but members list it as alive")
 	default:
 		c.raises[other.Key]++
-		n.log.Warn("raised the epoch above that of a stopping, stopped or unresponsive instance with this name, which was a duplicate or whose clock was ahead",
+		c.log.Warn("raised the epoch above that of a stopping, stopped or unresponsive instance with this name, which was a duplicate or whose clock was ahead",
 			"addr", addr, "epoch", other.Epoch+1)
 		return c.raiseEpoch(other.Epoch)
 	}
@@ -170,57 +172,29 @@ func (c *conflicts) resolve(other *roster.Record, outcome byte) error {
 }
 
 func (c *conflicts) raiseEpoch(over uint64) error {
-	n := c.node
-	epoch, err := nextEpoch(n.settings.DataDir, over+1, n.log)
+	epoch, err := self.NextEpoch(c.settings.DataDir, over+1, c.log)
 	if err != nil {
 		// Continue anyway, because the stored epoch matters only to the next instance.
-		n.log.Warn("cannot store the raised epoch", "epoch", over+1, "err", err)
+		c.log.Warn("cannot store the raised epoch", "epoch", over+1, "err", err)
 		epoch = over + 1
 	}
-	return n.publisher.update("raise the epoch", func() error {
-		return n.publisher.setLocked(func(md *wirefmt.Metadata) { md.Epoch = epoch })
+	return c.publisher.Update("raise the epoch", func() error {
+		return c.publisher.SetLocked(func(md *wirefmt.Metadata) { md.Epoch = epoch })
 	})
-}
-
-// otherInstances returns the other live instances with this node's name, or none for an observer. The result also
-// includes a departed instance that outranks this node, because peers then reject this node as stale.
-func (c *conflicts) otherInstances() []*roster.Record {
-	n := c.node
-	n.mu.RLock()
-	defer n.mu.RUnlock()
-	others := slices.DeleteFunc(n.table.Instances(n.name), func(r *roster.Record) bool {
-		return !r.Alive() || r.Key == n.key || n.settings.Observer
-	})
-	if r := c.highest; r != nil && r.Supersedes(n.selfLocked()) {
-		others = append(others, r)
-	}
-	return others
 }
 
 func (c *conflicts) outranked() bool {
-	return slices.ContainsFunc(c.otherInstances(), func(r *roster.Record) bool { return r.Supersedes(c.node.record(c.node.key)) })
-}
-
-// noteOwnNameLocked reports whether a signed record belongs to another instance with this node's name, and remembers
-// the highest-ranked one. Node.mu is held.
-func (c *conflicts) noteOwnNameLocked(r *roster.Record) bool {
-	n := c.node
-	ownName := r.Name == n.name && !r.Observer && !n.settings.Observer
-	if ownName && r.Supersedes(cmp.Or(c.highest, n.selfLocked())) {
-		c.highest = r
-		c.seen.Notify()
-	}
-	return ownName
+	return slices.ContainsFunc(c.roster.Rivals(), func(r *roster.Record) bool { return r.Supersedes(c.roster.Self()) })
 }
 
 // retireEarlierInstances declares this node's earlier instances as left, before this node leaves. Otherwise, an earlier
 // instance that is still listed as alive would own the name again until its failure is detected.
 func (c *conflicts) retireEarlierInstances(ctx context.Context) {
 	// If another instance outranks this node, it has taken over the name and must not be declared as left.
-	if earlier := c.otherInstances(); len(earlier) > 0 && !c.outranked() {
+	if earlier := c.roster.Rivals(); len(earlier) > 0 && !c.outranked() {
 		for _, r := range earlier {
-			c.node.declareLeft(r.Key)
+			c.liveness.DeclareLeft(r.Key)
 		}
-		await.Sleep(ctx, spreadIntervals*c.node.settings.gossipInterval())
+		await.Sleep(ctx, part.SpreadIntervals*c.clock.Gossip)
 	}
 }

@@ -138,8 +138,8 @@ func TestManyRestarts(t *testing.T) {
 		}
 		converge(t, seed, last)
 		testwait.For(t, "the earlier instances are removed", func() bool {
-			seed.mu.RLock()
-			defer seed.mu.RUnlock()
+			seed.roster.RLock()
+			defer seed.roster.RUnlock()
 			return seed.table.Len() == 2
 		})
 		if last.Err() != nil {

@@ -31,9 +31,9 @@ func TestEventsSubscribesWhenCalled(t *testing.T) {
 		if m, _ := n.Member("node1"); m.Tags["a"] != "1" {
 			t.Error("the event was not a copy")
 		}
-		n.mu.RLock()
-		left := len(n.view.subscribers)
-		n.mu.RUnlock()
+		n.roster.RLock()
+		left := len(n.events.subscribers)
+		n.roster.RUnlock()
 		if left != 0 {
 			t.Errorf("got %d subscriptions after the loop, want 0", left)
 		}
@@ -43,9 +43,9 @@ func TestEventsSubscribesWhenCalled(t *testing.T) {
 			t.Error("got an event after cancellation")
 		}
 		testwait.For(t, "a subscription that nobody read ends with its context", func() bool {
-			n.mu.RLock()
-			defer n.mu.RUnlock()
-			return len(n.view.subscribers) == 0
+			n.roster.RLock()
+			defer n.roster.RUnlock()
+			return len(n.events.subscribers) == 0
 		})
 	})
 }
@@ -55,11 +55,11 @@ func TestSlowSubscriberGetsLaggedEvent(t *testing.T) {
 		n := start(t, "node1")
 		events := n.Events(context.Background())
 		const more = 300
-		n.mu.Lock()
+		n.roster.Lock()
 		for i := range eventQueue + more {
-			n.view.emitLocked(EventUpdated, testRecord(fmt.Sprint(i), 1, 1, Alive))
+			n.events.emitLocked(EventUpdated, testRecord(fmt.Sprint(i), 1, 1, Alive))
 		}
-		n.mu.Unlock()
+		n.roster.Unlock()
 		_ = n.Close() // queued events are still delivered
 		var got []Event
 		for e := range events {
@@ -85,11 +85,11 @@ func TestSlowSubscriberGetsLaggedEvent(t *testing.T) {
 // The test alternates between overflowing the queue and reading from it.
 func TestEveryEventIsDeliveredOrCountedAsLost(t *testing.T) {
 	n, s := isolated(t), new(subscription)
-	n.view.subscribers[s] = struct{}{}
+	n.events.subscribers[s] = struct{}{}
 	sent, read, lost := 0, 0, 0
 	for round := range 20 {
 		for range 100 + 137*round {
-			n.view.emitLocked(EventConflict, &roster.Record{Epoch: uint64(sent)})
+			n.events.emitLocked(EventConflict, &roster.Record{Epoch: uint64(sent)})
 			sent++
 		}
 		for range 61 * round {

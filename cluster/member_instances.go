@@ -20,8 +20,8 @@ func (a nodeAPI) AwaitServices(ctx context.Context, node string) (since time.Tim
 		since = r.Since
 		// Wait for the node's changed services to be fetched. Without prefetching, the lookup that needs them does that
 		// instead.
-		if r.Alive() && r.Behind() && n.catalog.prefetches() {
-			until = n.catalog.fetcher.Update(n.ctx, node, r, n.table.Live, true)
+		if n.catalog.Prefetch {
+			until = n.catalog.DemandLocked(r, "")
 		}
 		return until
 	})
@@ -35,16 +35,16 @@ func (a nodeAPI) HasLeft(ctx context.Context, node string, instance uint64, wait
 	n, key := a.Node, roster.Key(node, instance)
 	ctx, decided := context.WithCancel(ctx)
 	defer decided()
-	n.mu.RLock()
+	n.roster.RLock()
 	r := n.table.Get(key)
-	mayBeDraining := wait && r.Alive() && n.isReplacedLocked(r) && !n.table.HasLeft(key)
-	n.mu.RUnlock()
+	mayBeDraining := wait && r.Alive() && n.roster.IsReplacedLocked(r) && !n.table.HasLeft(key)
+	n.roster.RUnlock()
 	// Ask while waiting. Waiting afterwards would be wrong, because a replacement soon declares a crashed instance as left.
 	var asking sync.WaitGroup
 	var isDraining bool
 	if mayBeDraining {
 		asking.Go(func() {
-			if isDraining = n.joiner.isDraining(ctx, r); isDraining {
+			if isDraining = n.conflicts.isDraining(ctx, r); isDraining {
 				decided()
 			}
 		})
@@ -64,22 +64,20 @@ func (a nodeAPI) HasLeft(ctx context.Context, node string, instance uint64, wait
 	return hasLeft || isDraining
 }
 
-// awaitTable waits for a condition on the table. It calls check with n.mu held, initially and after each change. check
-// returns the time until which to keep waiting, or zero to stop. The wait also stops when ctx is done.
+// awaitTable waits for a condition on the table. It calls check with the roster's lock held, initially and after each
+// change. check returns the time until which to keep waiting, or zero to stop. The wait also stops when ctx is done.
 func (n *Node) awaitTable(ctx context.Context, check func() (until time.Time)) {
 	for {
-		changed := n.view.nextChange()
-		n.mu.RLock()
+		changed := n.roster.NextVersion()
+		n.roster.RLock()
 		remaining := time.Until(check())
-		n.mu.RUnlock()
+		n.roster.RUnlock()
 		if remaining <= 0 {
 			return
 		}
 		select {
 		case <-changed:
-		// Also poll, because nextChange does not fire when an instance leaves after a newer one has taken over its
-		// name.
-		case <-time.After(min(remaining, n.settings.gossipInterval()/4)):
+		case <-time.After(remaining):
 		case <-ctx.Done():
 			return
 		}

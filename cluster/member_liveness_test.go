@@ -40,8 +40,8 @@ func TestCheckProvesNameAndInstance(t *testing.T) {
 			name, key string
 			want      bool
 		}{{"b", b.key, true}, {"b", roster.Key("b", 1), false}, {"c", b.key, false}} {
-			r := *b.record(b.key)
-			if r.Name, r.Key = c.name, c.key; a.liveness.isRunning(t.Context(), &r, time.Second) != c.want {
+			r := *b.roster.Self()
+			if r.Name, r.Key = c.name, c.key; a.liveness.IsRunning(t.Context(), &r, time.Second) != c.want {
 				t.Errorf("%+v: isRunning = %t", c, !c.want)
 			}
 		}
@@ -68,7 +68,7 @@ func TestChecksOfOneNameAreLimited(t *testing.T) {
 		w := newPKI(t)
 		a, mallory := w.start(t, "a"), w.security(t, "mallory", pki.Leaf{})
 		for i := range uint64(100) {
-			a.mergeRecord(signed(t, mallory, wirefmt.Metadata{Instance: i + 1}, netip.AddrPortFrom(loopback, 9)))
+			a.liveness.MergeRecord(signed(t, mallory, wirefmt.Metadata{Instance: i + 1}, netip.AddrPortFrom(loopback, 9)))
 			time.Sleep(10 * time.Millisecond)
 		}
 		if checks := a.Stats().Asked; checks == 0 || checks > 16 || len(a.Members()) != 1 {
@@ -86,8 +86,8 @@ func TestRestartInFullCluster(t *testing.T) {
 		waitStatus(t, a, "b", Failed)
 		operator := w.security(t, "operator", pki.Leaf{})
 		for i := range uint64(4) { // replayed observers
-			if err := announceSigned(t, a, operator, wirefmt.Metadata{Instance: i + 1, Observer: true}, netip.AddrPortFrom(loopback, 9)); (err == errFull) != (i == 3) {
-				t.Fatalf("observer %d: got %v, want errFull only for observer 3", i, err)
+			if err := announceSigned(t, a, operator, wirefmt.Metadata{Instance: i + 1, Observer: true}, netip.AddrPortFrom(loopback, 9)); (err == roster.ErrFull) != (i == 3) {
+				t.Fatalf("observer %d: got %v, want roster.ErrFull only for observer 3", i, err)
 			}
 		}
 		join(t, w.start(t, "b"), a)
@@ -107,8 +107,8 @@ func TestMutualVerdictsHeal(t *testing.T) {
 		join(t, b, a)
 		time.Sleep(5 * time.Second)
 		events := watch(t, a)
-		a.declareLeft(b.key)
-		b.declareLeft(a.key)
+		a.liveness.DeclareLeft(b.key)
+		b.liveness.DeclareLeft(a.key)
 		time.Sleep(time.Millisecond)
 		must(t, b.SetTags(map[string]string{"new": "tag"}))
 		time.Sleep(time.Minute)
@@ -128,7 +128,7 @@ func TestReplayDoesNotDisplaceChecks(t *testing.T) {
 		join(t, b, a)
 		events := watch(t, a)
 		for range 2 { // before the verdict, and after it
-			a.mergeRecord(recordOf(dead))
+			a.liveness.MergeRecord(recordOf(dead))
 			a.transport.Inject(verdict(wire.KindDead, b.key, b.key, lastIncarnation))
 			time.Sleep(3 * time.Second)
 		}

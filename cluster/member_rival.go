@@ -21,12 +21,11 @@ import (
 
 // askRival returns wire.NoAnswer if other is not running, and otherwise the outcome that it reports.
 func (c *conflicts) askRival(ctx context.Context, other *roster.Record, timeout time.Duration) (outcome byte) {
-	n := c.node
-	if !other.Alive() || !other.Leaf && n.isSelf(other.Addr) || !n.liveness.isRunning(ctx, other, timeout) {
+	if !other.Alive() || !other.Leaf && c.isSelf(other.Addr) || !c.liveness.IsRunning(ctx, other, timeout) {
 		return wire.NoAnswer
 	}
-	self := wire.Rival{Instance: n.instance, Epoch: n.Epoch(), Uptime: time.Since(c.started), Addr: n.address()}
-	outcome, err := n.joiner.askInstance(ctx, n.dialer.directPath(other), other, self, n.settings.profile.dial)
+	self := wire.Rival{Instance: c.instance, Epoch: c.roster.Self().Epoch, Uptime: time.Since(c.started), Addr: c.address()}
+	outcome, err := c.askInstance(ctx, c.dialer.directPath(other), other, self, c.settings.profile.dial)
 	switch {
 	case err != nil && !isRefusal(err):
 		return wire.NoAnswer
@@ -38,16 +37,15 @@ func (c *conflicts) askRival(ctx context.Context, other *roster.Record, timeout 
 
 // answerCheck returns the outcome of a check of this node's own key. rival is zero unless askRival sent the check.
 func (c *conflicts) answerCheck(stream *mlnet.ControlStream, rival wire.Rival) (outcome byte) {
-	n := c.node
 	isRival := rival.Instance != 0
-	if isRival && n.identity != nil {
-		peer, err := n.identity.Peer(stream.TLS)
-		isRival = err == nil && peer.Name == n.name
+	if isRival && c.identity != nil {
+		peer, err := c.identity.Peer(stream.TLS)
+		isRival = err == nil && peer.Name == c.name
 	}
-	other := &roster.Record{Name: n.name, Instance: rival.Instance, Epoch: rival.Epoch, Addr: rival.Addr, Status: roster.Alive}
-	outranked, uptime := other.Supersedes(n.record(n.key)), time.Since(c.started)
+	other := &roster.Record{Name: c.name, Instance: rival.Instance, Epoch: rival.Epoch, Addr: rival.Addr, Status: roster.Alive}
+	outranked, uptime := other.Supersedes(c.roster.Self()), time.Since(c.started)
 	switch {
-	case n.joiner.isReleased.Load(), n.stopping():
+	case c.isReleased.Load(), c.stopping():
 		return wire.Leaving
 	case !isRival:
 		return wire.Connected
@@ -63,51 +61,55 @@ func (c *conflicts) answerCheck(stream *mlnet.ControlStream, rival wire.Rival) (
 
 // report emits the event and logs the warning about a running rival, unless it has just done so.
 func (c *conflicts) report(other *roster.Record) {
-	n := c.node
 	if c.reported.Swap(other.Instance) == other.Instance {
 		return
 	}
-	n.count(&n.stats.Conflicts)
-	n.mu.Lock()
-	n.view.emitLocked(EventConflict, other)
-	n.mu.Unlock()
-	n.log.Warn("another running node has this node's name, so one of the two will stop", "addr", other.Addr.String(), "epoch", other.Epoch, "advice", c.advice())
+	c.count(&c.stats.Conflicts)
+	c.roster.Lock()
+	c.events.emitLocked(EventConflict, other)
+	c.roster.Unlock()
+	c.log.Warn("another running node has this node's name, so one of the two will stop", "addr", other.Addr.String(), "epoch", other.Epoch, "advice", c.advice())
 }
 
 // keepsName decides whether this node keeps its name against other, and stops this node if it does not.
 func (c *conflicts) keepsName(other *roster.Record, isOtherOlder bool) bool {
-	n := c.node
-	n.mu.Lock()
-	yields := isOtherOlder && !c.hasReplacedLocked(other) && !n.joiner.isReleased.Swap(true)
-	keeps := !n.joiner.isReleased.Load()
+	c.roster.Lock()
+	yields := isOtherOlder && !c.hasReplacedLocked(other) && !c.isReleased.Swap(true)
+	keeps := !c.isReleased.Load()
 	if keeps {
 		c.replaced[other.Instance] = true
 	}
-	n.mu.Unlock()
+	c.roster.Unlock()
 	if yields {
 		_ = c.yield(other.Addr)
 	}
 	return keeps
 }
 
-// Node.mu is held.
 func (c *conflicts) hasReplacedLocked(r *roster.Record) bool {
 	return c.isSuccessor.Load() || c.replaced[r.Instance]
 }
 
 // isContested reports whether this node may yet have to stop for another instance.
 func (c *conflicts) isContested() bool {
-	others := c.otherInstances()
-	c.node.mu.RLock()
-	defer c.node.mu.RUnlock()
-	return slices.ContainsFunc(others, func(r *roster.Record) bool { return !c.hasReplacedLocked(r) || r.Supersedes(c.node.selfLocked()) })
+	others := c.roster.Rivals()
+	c.roster.RLock()
+	defer c.roster.RUnlock()
+	return slices.ContainsFunc(others, func(r *roster.Record) bool { return !c.hasReplacedLocked(r) || r.Supersedes(c.roster.SelfLocked()) })
 }
 
 // yield stops this node in favor of the running node at holder, and returns the reason.
 func (c *conflicts) yield(holder netip.AddrPort) error {
-	n := c.node
 	err := fmt.Errorf("cluster: %w: %s belongs to the running node at %v, so this node at %s cannot use the name; "+
-		"to replace that node, stop it first; otherwise, %s", ErrNameTaken, n.name, holder, n.Addr(), c.advice())
-	n.surrender(holder, err)
+		"to replace that node, stop it first; otherwise, %s", ErrNameTaken, c.name, holder, c.address(), c.advice())
+	c.surrender(holder, err)
 	return err
+}
+
+// surrender stops the node because the node at holder owns its name.
+func (c *conflicts) surrender(holder netip.AddrPort, cause error) {
+	if c.stop(cause) {
+		c.log.Error("stopping, because another node has this node's name", "addr", holder.String()) // Node.Err has the details
+		c.surrenders.Publish(cause)
+	}
 }

@@ -15,7 +15,7 @@ func TestOnlyANodeWithTheSameCertifiedNameCountsAsARival(t *testing.T) {
 		join(t, liar, holder)
 		claim := wire.Rival{Instance: 1, Epoch: 1, Uptime: time.Hour, Addr: liar.address()}
 		ask := func(from *Node) (outcome byte, err error) {
-			return from.joiner.askInstance(testContext(t), nil, holder.record(holder.key), claim, time.Minute)
+			return from.conflicts.askInstance(testContext(t), nil, holder.roster.Self(), claim, time.Minute)
 		}
 		if outcome, err := ask(liar); outcome != wire.Connected || holder.stopping() {
 			t.Fatalf("another member got the outcome %d and %v, and stopped the holder: %t", outcome, err, holder.stopping())

@@ -95,7 +95,7 @@ func TestLateGoodbyeCorrectsFailedToLeft(t *testing.T) {
 		"packet":   func(n *Node) { n.handleMsg(wire.Goodbye("node2", 7)) },
 		"state": func(n *Node) {
 			s := wire.State{From: wire.Instance{Name: "node3", ID: 9}, Departed: []wire.Instance{{Name: "node2", ID: 7}}}
-			n.joiner.mergeState(s.Append(nil))
+			n.exchanges.mergeState(s.Append(nil))
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -115,7 +115,7 @@ func TestLateGoodbyeCorrectsFailedToLeft(t *testing.T) {
 					t.Errorf("got status %s after the goodbye, want left", status(n, "node2"))
 				}
 				// The node passes the departure on in its next state exchange.
-				state, err := wire.ParseState(n.joiner.localState())
+				state, err := wire.ParseState(n.exchanges.localState())
 				if err != nil || !slices.Contains(state.Departed, wire.Instance{Name: "node2", ID: 7}) {
 					t.Errorf("got state %+v, %v; want node2 among the departed", state, err)
 				}
@@ -180,8 +180,8 @@ func TestRestartElsewhere(t *testing.T) {
 
 // instanceStatus returns "" for an instance that is not in the table.
 func (n *Node) instanceStatus(key string) Status {
-	n.mu.RLock()
-	defer n.mu.RUnlock()
+	n.roster.RLock()
+	defer n.roster.RUnlock()
 	if r := n.table.Get(key); r != nil {
 		return Status(r.Status)
 	}
@@ -331,8 +331,8 @@ func TestCrashLoopLeavesOneLiveInstance(t *testing.T) {
 
 // liveInstances counts the instances of a name that are alive in the table or in memberlist.
 func (n *Node) liveInstances(name string) int {
-	n.mu.RLock()
-	defer n.mu.RUnlock()
+	n.roster.RLock()
+	defer n.roster.RUnlock()
 	count := 0
 	for r := range n.table.All() {
 		if r.Name == name && (r.Alive() || n.table.MemberlistHolds(r.Key)) {

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/hashicorp/memberlist"
+	"github.com/parley-mesh/parley/cluster/internal/homeconn"
 	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
@@ -103,7 +104,7 @@ func TestSeedThatListsATooOldMemberIsAccepted(t *testing.T) {
 
 	var log recorder
 	n := start(t, "node", func(c *Config) { c.Logger = log.logger(slog.LevelInfo) })
-	must(t, n.joiner.exchange(testContext(t), netip.MustParseAddrPort(addr)))
+	must(t, n.exchanges.exchange(testContext(t), netip.MustParseAddrPort(addr)))
 	_, err = seed.Join([]string{n.Addr()})
 	must(t, err)
 	waitStatus(t, n, "seed", Alive)
@@ -117,20 +118,20 @@ func TestSignedRecordDoesNotListATooOldMember(t *testing.T) {
 			simulated(t, func(t *testing.T) {
 				w := newPKI(t)
 				n, old := w.start(t, "node"), w.start(t, "old", asTooOld)
-				version := n.view.version()
+				version := n.roster.Version()
 				if isRecordFirst {
-					n.mergeRecord(recordOf(old))
+					n.liveness.MergeRecord(recordOf(old))
 					time.Sleep(10 * time.Second) // the liveness check passes, and an exchange shows the version
 					wantUnlisted(t, n, "old")
-					version = n.view.version()
+					version = n.roster.Version()
 				}
 				if err := deliverAlive(n, tooOldAlive(old)); err == nil {
 					t.Error("the alive message was accepted")
 				}
-				n.mergeRecord(recordOf(old))
+				n.liveness.MergeRecord(recordOf(old))
 				time.Sleep(10 * time.Second)
 				wantUnlisted(t, n, "old")
-				if n.view.version() != version {
+				if n.roster.Version() != version {
 					t.Error("the old node was listed for a while after its refusal")
 				}
 			})
@@ -160,7 +161,7 @@ func TestTooOldLeafIsRefusedWithoutReferrals(t *testing.T) {
 		defer conn.Close()
 		hello := wire.Hello{HeartbeatInterval: time.Second, Record: recordOf(old), Level: 1}
 		_, err = old.dialer.greet(t.Context(), conn, s.home1.address(), wire.FrameHello, hello.Append(nil), wire.FrameWelcome)
-		if refused, ok := err.(*refusedError); !ok || refused.Text != oldIsRefused || !refused.isPermanent() || len(refused.Others) > 0 {
+		if refused, ok := err.(*homeconn.RefusedError); !ok || refused.Text != oldIsRefused || !refused.IsPermanent() || len(refused.Others) > 0 {
 			t.Errorf("got %#v, want a permanent refusal with the reason and no other homes", err)
 		}
 	})

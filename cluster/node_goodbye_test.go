@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/parley-mesh/parley/cluster/internal/part"
 	"github.com/parley-mesh/parley/internal/testutil/simnet"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
 )
@@ -75,10 +76,10 @@ func leaveTogether(t *testing.T, leavers, others []*Node) time.Duration {
 
 func TestLeaveReturnsWhenAcknowledged(t *testing.T) {
 	testwait.Heavy(t)
-	for _, c := range []struct{ nodes, leavers int }{{2, 1}, {2, 2}, {5, 1}, {5, 3}, {5, 5}, {smallCluster + 8, 4}} {
+	for _, c := range []struct{ nodes, leavers int }{{2, 1}, {2, 2}, {5, 1}, {5, 3}, {5, 5}, {part.SmallCluster + 8, 4}} {
 		t.Run(fmt.Sprintf("%d of %d", c.leavers, c.nodes), func(t *testing.T) {
 			plainAndSecured(t, func(t *testing.T, start starter) {
-				if c.nodes > smallCluster && strings.HasSuffix(t.Name(), "secured") {
+				if c.nodes > part.SmallCluster && strings.HasSuffix(t.Name(), "secured") {
 					testwait.Heavy(t)
 				}
 				nodes := startOnHosts(t, start, c.nodes)

@@ -6,11 +6,11 @@ import (
 	"context"
 	"encoding/binary"
 	"fmt"
-	"net/netip"
 	"slices"
 	"time"
 
 	"github.com/parley-mesh/parley/cluster/internal/mlnet"
+	"github.com/parley-mesh/parley/cluster/internal/part"
 	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/internal/await"
@@ -40,10 +40,10 @@ import (
 //
 // It is safe to call Leave more than once, or after Close.
 func (n *Node) Leave(ctx context.Context) error {
-	n.joiner.isReleased.Store(true)
+	n.conflicts.isReleased.Store(true)
 	goodbyeTime := n.goodbyeTime(ctx)
-	reserve := goodbyeTime + n.settings.gossipInterval()
-	n.drainBroadcasts(ctx, reserve)
+	reserve := goodbyeTime + n.clock.Gossip
+	n.port.drain(ctx, reserve)
 	n.dialer.drain(ctx, reserve)
 	unconfirmed := n.sharing.drain(ctx, goodbyeTime)
 	return cmp.Or(unconfirmed, n.depart(ctx, goodbyeTime))
@@ -84,44 +84,29 @@ func (n *Node) Close() error {
 	return nil
 }
 
-// surrender stops the node because the node at holder owns its name. It sends a goodbye for this instance only, so that
-// members do not have to detect its failure.
-func (n *Node) surrender(holder netip.AddrPort, cause error) {
-	if !n.stop(cause) {
-		return
-	}
-	n.log.Error("stopping, because another node has this node's name", "addr", holder.String()) // Node.Err has the details
-	go func() {                                                                                 // Close and Leave wait for this goroutine through n.done
+// retire finishes a node that has lost its name. It sends a goodbye for this instance only, so that members do not have to
+// detect its failure.
+func (n *Node) retire(error) {
+	go func() { // Close and Leave wait for this goroutine through n.done
 		// Let members learn of the newer instance first, so that they see a conflict rather than a node that left.
 		const headStart = 3 // gossip intervals
 		if n.conflicts.outranked() {
-			await.Sleep(n.goodbye, headStart*n.settings.gossipInterval())
+			await.Sleep(n.goodbye, headStart*n.clock.Gossip)
 		}
 		n.sayGoodbye(n.goodbye, n.goodbyeTime(n.goodbye))
 		n.tearDown()
 	}()
 }
 
-// stop cancels n.ctx. It returns true only to the first caller, which must call tearDown.
-func (n *Node) stop(cause error) bool {
-	n.mu.Lock() // ensures that publisher.update changes nothing after stop returns
-	defer n.mu.Unlock()
-	first := !n.stopping()
-	n.gate.Stop() // must precede cancel, or an interrupted revocation check would open the gate
-	n.cancel(cause)
-	n.tasks.Close()
-	return first
-}
-
 func (n *Node) tearDown() {
-	n.adapter.muted.Store(true)
+	n.adapter.Muted.Store(true)
 	_ = n.ml.Shutdown()
 	n.ended.Store(true)
-	n.view.advance()
-	n.view.noteChange()
+	n.roster.Invalidate()
 	n.port.detach()
 	n.sharing.Close()
 	n.tasks.Wait()
+	n.watch.Close()
 	n.joiner.savePeers()
 	n.logQueue.Close()
 	close(n.done)
@@ -132,11 +117,11 @@ func (n *Node) tearDown() {
 // time to hand over data.
 func (n *Node) goodbyeTime(ctx context.Context) time.Duration {
 	var answerTime time.Duration
-	n.mu.RLock()
-	for _, hc := range n.homes.conns {
-		answerTime = max(answerTime, 2*hc.conn.RoundTrip())
+	n.roster.RLock()
+	for _, hc := range n.conns.OwnLocked() {
+		answerTime = max(answerTime, 2*hc.RoundTrip())
 	}
-	n.mu.RUnlock()
+	n.roster.RUnlock()
 	if deadline, ok := ctx.Deadline(); ok {
 		answerTime = min(answerTime, time.Until(deadline)/2)
 	}
@@ -147,42 +132,39 @@ func (n *Node) goodbyeTime(ctx context.Context) time.Duration {
 // packet, and retransmits it until the member acknowledges it. Members that the packets do not reach learn of the
 // goodbye from gossiped metadata, or from the list of departed nodes in every state exchange.
 
-// spreadIntervals is the time that gossip needs to reach all members, in gossip intervals. It limits the wait for acks.
-const spreadIntervals = 5
-
 // minGoodbyes is how many members are still sent the goodbye if Leave is interrupted. They gossip it to the others.
 const minGoodbyes = 64
 
 // sayGoodbye announces that this node is leaving, and returns false if ctx interrupted the announcement. A leaf waits
 // up to limit for an acknowledgment.
 func (n *Node) sayGoodbye(ctx context.Context, limit time.Duration) bool {
-	n.mu.Lock()
-	if err := n.publisher.setLocked(func(md *wirefmt.Metadata) { md.Leaving = true }); err != nil {
+	n.roster.Lock()
+	if err := n.publisher.SetLocked(func(md *wirefmt.Metadata) { md.Leaving = true }); err != nil {
 		n.log.Error("cannot sign the leave announcement; other members will list this node as failed", "err", err)
 	}
-	n.mu.Unlock()
-	if n.isLeaf() {
-		return n.homes.sayGoodbye(ctx, limit)
+	n.roster.Unlock()
+	if n.roster.IsLeaf() {
+		return n.leaf.SayGoodbye(ctx, limit)
 	}
 	msg := wire.Goodbye(n.name, n.instance)
 	if n.identity != nil {
 		// Peers accept only a signed goodbye, which is the record with Leaving set.
-		msg = wire.UserMsg(wire.MsgRecord, n.record(n.key).Raw)
+		msg = wire.UserMsg(wire.MsgRecord, n.roster.Self().Raw)
 	}
-	if len(n.livePeers()) == 0 {
+	if len(n.roster.LivePeers()) == 0 {
 		n.notifyLeavingPeers(msg)
 		return true
 	}
 	if n.settings.Observer || ctx.Err() != nil {
 		for i, r := range n.liveMembers() {
 			if i < minGoodbyes || ctx.Err() == nil {
-				_ = n.sendPacket(r, msg)
+				_ = n.dialer.SendPacket(r, msg)
 			}
 		}
 		// An observer need not wait: no member lists it, and each member that gets the packet gossips its departure.
 		return n.settings.Observer
 	}
-	n.publisher.flush()
+	n.publisher.Flush()
 	n.notifyLeavingPeers(msg)
 	if !n.deliverGoodbye(ctx, msg) && ctx.Err() != nil {
 		return false
@@ -190,26 +172,24 @@ func (n *Node) sayGoodbye(ctx context.Context, limit time.Duration) bool {
 	// memberlist's own leave message makes peers stop probing this node. It is sent last, because peers that lack the
 	// goodbye take it for a crash.
 	_ = n.ml.Leave(time.Nanosecond) // only queue the message, because ctx could not interrupt a longer wait
-	n.rounds.send()
+	n.rounds.Send(n.transport, n.ml)
 	return true
 }
 
 // liveMembers returns the live peers that are not leaves. Leaves learn of a goodbye from their homes.
 func (n *Node) liveMembers() []*roster.Record {
-	return slices.DeleteFunc(n.livePeers(), func(r *roster.Record) bool { return r.Leaf })
+	return slices.DeleteFunc(n.roster.LivePeers(), func(r *roster.Record) bool { return r.Leaf })
 }
 
 // notifyLeavingPeers sends the goodbye to members that are also leaving, so that they stop waiting for this node to
 // acknowledge their own goodbye.
 func (n *Node) notifyLeavingPeers(msg []byte) {
-	for _, r := range n.collect(n.table.All) {
+	for _, r := range n.roster.All() {
 		if r.Status == roster.Left && !r.Leaf && r.Key != n.key && time.Since(r.Since) < n.spreadTime() {
-			_ = n.sendPacket(r, msg)
+			_ = n.dialer.SendPacket(r, msg)
 		}
 	}
 }
-
-func (n *Node) spreadTime() time.Duration { return spreadIntervals * n.settings.gossipInterval() }
 
 // deliverGoodbye retransmits the goodbye until every member has confirmed it and isNeeded is false. It returns false if
 // spreadTime passes or ctx is done first.
@@ -217,9 +197,9 @@ func (n *Node) deliverGoodbye(ctx context.Context, msg []byte) bool {
 	ctx, cancel := context.WithTimeout(ctx, n.spreadTime())
 	defer cancel()
 	receipts, alive := n.transport.NewReceipts(n.key), n.takeOwnAlive()
-	interval := n.settings.gossipInterval()
+	interval := n.clock.Gossip
 	timeout, backoff := interval, await.Backoff{Min: time.Millisecond, Max: interval / 4}
-	if len(n.liveMembers()) <= smallCluster {
+	if len(n.liveMembers()) <= part.SmallCluster {
 		timeout /= 4 // retransmit sooner, which is cheap in a small cluster
 	}
 	for pending := n.unconfirmed(receipts); ; {
@@ -251,7 +231,7 @@ func (n *Node) takeOwnAlive() []byte {
 }
 
 func (n *Node) isOwnAlive(m []byte) bool {
-	return m[0] == wire.KindAlive && bytes.Contains(m, n.record(n.key).Raw)
+	return m[0] == wire.KindAlive && bytes.Contains(m, n.roster.Self().Raw)
 }
 
 // unconfirmed returns the live members that have not confirmed the goodbye.
@@ -262,10 +242,10 @@ func (n *Node) isOwnAlive(m []byte) bool {
 // enough.
 func (n *Node) unconfirmed(receipts *mlnet.Receipts) []*roster.Record {
 	members := n.liveMembers()
-	n.mu.RLock()
+	n.roster.RLock()
 	digest := binary.BigEndian.AppendUint64(nil, n.table.Digest)
-	n.mu.RUnlock()
-	isLarge := len(members) > smallCluster
+	n.roster.RUnlock()
+	isLarge := len(members) > part.SmallCluster
 	return slices.DeleteFunc(members, func(r *roster.Record) bool {
 		ack, ok := receipts.Ack(r.Key)
 		return ok && (isLarge || len(ack) >= digestSize && bytes.Equal(ack[1:digestSize], digest))
@@ -276,8 +256,8 @@ func (n *Node) awaitAcks(ctx context.Context, receipts *mlnet.Receipts, members 
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	for len(members) > 0 && ctx.Err() == nil {
-		arrived, changed := receipts.Next(), n.view.nextChange()
-		if _, ok := receipts.Ack(members[0].Key); ok || !n.record(members[0].Key).Alive() {
+		arrived, changed := receipts.Next(), n.roster.NextChange()
+		if _, ok := receipts.Ack(members[0].Key); ok || !n.roster.Record(members[0].Key).Alive() {
 			members = members[1:]
 			continue
 		}
@@ -293,7 +273,7 @@ func (n *Node) awaitAcks(ctx context.Context, receipts *mlnet.Receipts, members 
 // It should if it is or recently was a home. Its leaves need time to move to another home, and members must learn of
 // any leaf that has just left.
 func (n *Node) isNeeded() bool {
-	n.mu.RLock()
-	defer n.mu.RUnlock()
-	return n.homeServer.hadLeavesLocked(n.spreadTime())
+	n.roster.RLock()
+	defer n.roster.RUnlock()
+	return n.home.HadLeavesLocked(n.spreadTime())
 }

@@ -63,7 +63,7 @@ func TestCloseAndLeaveInAnyOrder(t *testing.T) {
 			if err := n.Leave(testContext(t)); err != nil {
 				t.Error(err)
 			}
-			if took, wait := time.Since(began), 5*n.settings.gossipInterval(); took >= wait {
+			if took, wait := time.Since(began), 5*n.clock.Gossip; took >= wait {
 				t.Errorf("Leave took %v without peers, want less than %v", took, wait)
 			}
 		})

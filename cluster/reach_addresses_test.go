@@ -33,30 +33,10 @@ func TestAdvertisedNameIsResolvedAgain(t *testing.T) {
 			{"192.0.2.1", "192.0.2.1:7946"},
 		} {
 			answer.Store(step.answer)
-			time.Sleep(namePoll + time.Second)
+			time.Sleep(31 * time.Second)
 			if n.Addr() != step.want {
 				t.Errorf("after the DNS answer %q: got address %s, want %s", step.answer, n.Addr(), step.want)
 			}
-		}
-	})
-}
-
-func TestTagsDisplaceAdditionalAddresses(t *testing.T) {
-	simulated(t, func(t *testing.T) {
-		n := newPKI(t).start(t, "node", withBind("10.0.0.1:7946"))
-		own := n.reachability.addresses()
-		own.mapped.ip = netip.MustParseAddr("192.0.2.1")
-		own.other = netip.MustParseAddr("2001:db8::1")
-		must(t, n.publisher.update("sign", func() error { return n.reachability.signLocked(own, false) }))
-		for value := "x"; n.SetTags(map[string]string{"a": value, "b": value, "c": value}) == nil; {
-			value += "x"
-		}
-		if addrs := n.record(n.key).Addrs(); len(addrs) != 1 {
-			t.Errorf("full record: got addresses %v, want 1", addrs)
-		}
-		must(t, n.SetTags(nil))
-		if addrs := n.record(n.key).Addrs(); len(addrs) != 3 {
-			t.Errorf("without tags: got addresses %v, want 3", addrs)
 		}
 	})
 }

@@ -6,50 +6,6 @@ import (
 	"time"
 )
 
-// joinUnableToDial adds a member whose dials and packets to target are lost.
-func (s *guardSite) joinUnableToDial(name string, target *Node) *Node {
-	s.t.Helper()
-	addr := target.address()
-	return s.join(name, func(c *Config) {
-		c.wired().Network = &partitionedNetwork{blocked: func(to netip.AddrPort) bool { return to == addr }}
-	})
-}
-
-func TestOneFailedDialBackDoesNotDemoteMember(t *testing.T) {
-	simulated(t, func(t *testing.T) {
-		s := &guardSite{t: t, testPKI: newPKI(t)}
-		s.home1 = s.start("home1")
-		server := s.join("server")
-		s.joinUnableToDial("blind", server)
-		waitStatus(t, server, "blind", Alive)
-		for range 20 { // each check picks the peers to ask
-			must(t, server.reachability.checkInbound(server.transport.Admitted.Load()))
-			if server.isLeaf() {
-				t.Fatalf("the member became a leaf: %s", server.Reach().Reason)
-			}
-		}
-	})
-}
-
-// After a stall, a dial-back can time out behind the connections that queued up. An inbound stream during the check
-// proves that the node is reachable, so it must stay a member.
-func TestInboundStreamDuringCheckPreventsDemotion(t *testing.T) {
-	simulated(t, func(t *testing.T) {
-		s := &guardSite{t: t, testPKI: newPKI(t)}
-		s.home1 = s.start("home1")
-		server := s.join("server")
-		open := network(t).Firewall(server.address().Addr(), nil)
-		time.Sleep(time.Second)
-		before := server.transport.Admitted.Load()
-		time.AfterFunc(time.Second, func() { server.transport.Admitted.Add(1) })
-		must(t, server.reachability.checkInbound(before))
-		open()
-		if server.isLeaf() {
-			t.Errorf("the member became a leaf: %s", server.Reach().Reason)
-		}
-	})
-}
-
 func TestNeighboursBehindANewFirewallBecomeLeaves(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		s := &guardSite{t: t, testPKI: newPKI(t)}

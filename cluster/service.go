@@ -1,18 +1,12 @@
 package cluster
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"net"
-	"net/netip"
-	"strings"
 
-	"github.com/parley-mesh/parley/cluster/internal/roster"
-	"github.com/parley-mesh/parley/codec"
 	"github.com/parley-mesh/parley/internal/await"
 	"github.com/parley-mesh/parley/internal/net/underlay"
-	"github.com/parley-mesh/parley/internal/protocol/valid"
 	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 )
 
@@ -40,14 +34,14 @@ import (
 //   - [*codec.LimitError] if there are too many services, or if tags fill the 512 bytes of metadata.
 //   - [ErrClosed].
 func (n *Node) Advertise(service, endpoint string) error {
-	endpoint = n.publisher.atOwnAddress(endpoint)
-	return n.publisher.update("advertise "+service, func() error { return n.publisher.offerLocked(service, endpoint) })
+	endpoint = n.publisher.AtOwnAddress(endpoint)
+	return n.publisher.Update("advertise "+service, func() error { return n.publisher.OfferLocked(service, endpoint) })
 }
 
 // Withdraw deregisters a service, if it is advertised. It returns [ErrClosed], or an error if the node's record cannot
 // be signed.
 func (n *Node) Withdraw(service string) error {
-	return n.publisher.update("withdraw "+service, func() error { return n.publisher.retractLocked(service) })
+	return n.publisher.Update("withdraw "+service, func() error { return n.publisher.RetractLocked(service) })
 }
 
 // SetTags replaces all of this node's tags, which are key-value metadata that every member can read. A key
@@ -59,12 +53,12 @@ func (n *Node) Withdraw(service string) error {
 //
 // On error, the tags are unchanged. Errors: [*codec.NameError], [*codec.LimitError], [ErrClosed].
 func (n *Node) SetTags(tags map[string]string) error {
-	return n.publisher.update("set tags", func() error {
+	return n.publisher.Update("set tags", func() error {
 		all, err := n.settings.withCookie(tags)
 		if err != nil {
 			return err
 		}
-		return n.publisher.fitLocked(func(md *wirefmt.Metadata) { md.Tags = all })
+		return n.publisher.FitLocked(func(md *wirefmt.Metadata) { md.Tags = all })
 	})
 }
 
@@ -94,92 +88,4 @@ func (n *Node) DialService(ctx context.Context, node, service string) (net.Conn,
 // automatically.
 //
 // This bypasses any firewall that protects the port, so share only services that authenticate their clients.
-func (n *Node) SharePort(port uint16) (stop func()) { return n.dialer.shareForeign(port) }
-
-// The code below stores this node's own services: in the metadata while they fit, and otherwise in the set that peers
-// fetch.
-
-// anyHost allows all hosts, so that this node never filters out its own services.
-var anyHost = &roster.Hosts{Any: true}
-
-func (p *publisher) atOwnAddress(endpoint string) string {
-	n := p.node
-	// Store the endpoint with this node's initial address as its host. Peers replace that with the current address, so
-	// the endpoint survives an address change.
-	first := n.transport.Advertise.Addr()
-	host, err := netip.ParseAddr(Endpoint{URL: endpoint}.Host())
-	if err != nil || !host.IsUnspecified() {
-		return roster.Rehost(endpoint, n.address().Addr(), first)
-	}
-	hostport, isTCP := strings.CutPrefix(endpoint, "tcp://")
-	if at, err := netip.ParseAddrPort(hostport); err == nil && isTCP && n.identity == nil {
-		return fmt.Sprint(":", at.Port())
-	}
-	return roster.Rehost(endpoint, host, first)
-}
-
-// offerLocked adds a service to the metadata if it fits, and to p.own otherwise. Node.mu is held.
-func (p *publisher) offerLocked(service, endpoint string) error {
-	if err := cmp.Or(valid.Service(service), codec.ValidEndpoint(endpoint)); err != nil || p.own.Get(service) == endpoint {
-		return err
-	}
-	fits := p.metadata.Services[service] != "" || p.own.Get(service) == "" && p.fitsMetadataLocked(service, endpoint)
-	// The metadata format allows only SP addresses.
-	if fits && (Endpoint{URL: endpoint}).IsSP() {
-		if err := p.setLocked(func(md *wirefmt.Metadata) { md.Services[service] = endpoint }); !overLimit(err) {
-			return err
-		}
-	}
-	return p.changeOwnLocked(wirefmt.Service{Name: service, Endpoint: endpoint})
-}
-
-// Node.mu is held.
-func (p *publisher) retractLocked(service string) error {
-	if p.own.Get(service) != "" {
-		return p.changeOwnLocked(wirefmt.Service{Name: service})
-	}
-	return p.setLocked(func(md *wirefmt.Metadata) { delete(md.Services, service) })
-}
-
-// changeOwnLocked changes the services that are not in the metadata. On error, nothing changes. Node.mu is held.
-func (p *publisher) changeOwnLocked(changes ...wirefmt.Service) error {
-	own, err := p.own.Change(changes...)
-	if err != nil {
-		return err
-	}
-	return p.setWithLocked(own, func(md *wirefmt.Metadata) {
-		for _, c := range changes {
-			delete(md.Services, c.Name)
-		}
-		md.Revision = own.Revision
-		if own.Len() == 0 {
-			// Revision 0 tells the peers that there is nothing to fetch.
-			md.Revision = 0
-		}
-	})
-}
-
-// fitsMetadataLocked reports whether a new service fits in the metadata's budget, which is small because every alive
-// message carries the metadata. Names with a slash, which package sp gives to user services, get only part of the
-// budget. The rest is reserved for the node's Messenger. Node.mu is held.
-func (p *publisher) fitsMetadataLocked(service, endpoint string) bool {
-	all, withSlash := 192, 96 // bytes
-	if p.node.identity != nil {
-		all, withSlash = 96, 32 // the signature takes more than half of the metadata
-	}
-	spend := func(service, endpoint string) {
-		size := 2 + len(service) + 2 + len(endpoint)
-		if strings.HasPrefix(endpoint, ":") {
-			size = 2 + len(service) + 3
-		}
-		all -= size
-		if strings.Contains(service, "/") {
-			withSlash -= size
-		}
-	}
-	spend(service, endpoint)
-	for service, endpoint := range p.metadata.Services {
-		spend(service, endpoint)
-	}
-	return all >= 0 && withSlash >= 0
-}
+func (n *Node) SharePort(port uint16) (stop func()) { return n.dialer.ports.ShareForeign(port) }

@@ -10,10 +10,8 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/protocol/valid"
-	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 )
 
 func onDemand(c *Config) { c.wired().NoPrefetch = true }
@@ -139,7 +137,7 @@ func TestWithdrawalFromMetadataNeedsNoFetch(t *testing.T) {
 		join(t, n, owner)
 		f := follow(t, n, "first")
 		f.expect(t, 5*time.Second, "owner:4000")
-		n.catalog.fetcher.Send = func(context.Context, *roster.Record, wirefmt.ServiceQuery) {} // queries are lost
+		tapQueries(n) // queries are lost
 		must(t, owner.Withdraw("first"))
 		f.expect(t, 5*time.Second, "")
 	})
@@ -273,7 +271,7 @@ func TestTagsDisplaceServiceFilter(t *testing.T) {
 			if err := n.SetTags(tags); err != nil {
 				break
 			}
-			sizes = append(sizes, len(n.record(n.key).Filter))
+			sizes = append(sizes, len(n.roster.Self().Filter))
 		}
 		if got := slices.Compact(sizes); got[0] != 32 || got[1] != 31 || got[len(got)-1] != 0 {
 			t.Errorf("got filter sizes %v, want 32, 31 and down to 0", got)

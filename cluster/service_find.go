@@ -9,10 +9,10 @@ import (
 // depend on their number. It waits only for members that may offer the service and whose services are not fetched yet.
 func (a nodeAPI) FindMemberOffering(ctx context.Context, service string) string {
 	n := a.Node
-	for _, r := range n.collect(n.table.Gossipers) {
-		if r.Alive() && unfetched(r, service) {
+	for _, r := range n.roster.Gossipers() {
+		if r.Alive() && r.NeedsFetch(service) {
 			_ = n.FetchServices(ctx, r.Name, service) // a member that does not respond is skipped
-			r = n.current(r.Name)
+			r = n.roster.Current(r.Name)
 		}
 		if r.Alive() && r.Offer(service) != "" {
 			return r.Name
@@ -25,11 +25,11 @@ func (a nodeAPI) FindMemberOffering(ctx context.Context, service string) string 
 // the member offers service, or might offer it among services that have not been fetched yet.
 func (a nodeAPI) Recipients(service string) map[string]bool {
 	out := make(map[string]bool)
-	a.mu.RLock()
-	defer a.mu.RUnlock()
+	a.roster.RLock()
+	defer a.roster.RUnlock()
 	for r := range a.table.Listed() {
 		if r.Alive() && (r.Name != a.name || a.settings.Observer) {
-			out[r.Name] = service != "" && (!a.catalog.demandLocked(r, service).IsZero() || r.Offer(service) != "")
+			out[r.Name] = service != "" && (!a.catalog.DemandLocked(r, service).IsZero() || r.Offer(service) != "")
 		}
 	}
 	return out
@@ -37,6 +37,6 @@ func (a nodeAPI) Recipients(service string) map[string]bool {
 
 // Lacks reports whether Recipients would list node with the value false.
 func (a nodeAPI) Lacks(node, service string) bool {
-	_, err := a.liveMember(node, service)
+	_, err := a.lookups.liveMember(node, service)
 	return errors.Is(err, ErrNoService) && (node != a.name || a.settings.Observer)
 }

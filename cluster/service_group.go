@@ -39,7 +39,7 @@ const GroupService = "group/"
 func (n *Node) Enter(group string) error {
 	name, invalid := groupName(group)
 	allowed := nodeAPI{n}.MayEnter(n.name, name)
-	return n.publisher.update(fmt.Sprintf("enter %q", group), func() error {
+	return n.publisher.Update(fmt.Sprintf("enter %q", group), func() error {
 		switch {
 		case invalid != nil:
 			return invalid
@@ -48,7 +48,7 @@ func (n *Node) Enter(group string) error {
 		case !allowed:
 			return ErrMayNotEnter
 		}
-		return n.publisher.offerLocked(GroupService+name, fmt.Sprint(":", n.transport.Advertise.Port()))
+		return n.publisher.OfferLocked(GroupService+name, fmt.Sprint(":", n.transport.Advertise.Port()))
 	})
 }
 
@@ -57,12 +57,12 @@ func (n *Node) Enter(group string) error {
 //
 // Errors: [*codec.NameError], [ErrClosed].
 func (n *Node) Exit(group string) error {
-	return n.publisher.update(fmt.Sprintf("exit %q", group), func() error {
+	return n.publisher.Update(fmt.Sprintf("exit %q", group), func() error {
 		name, err := groupName(group)
 		if err != nil {
 			return err
 		}
-		return n.publisher.retractLocked(GroupService + name)
+		return n.publisher.RetractLocked(GroupService + name)
 	})
 }
 
@@ -76,14 +76,15 @@ func groupName(group string) (string, error) {
 
 // InGroup reports whether this node has entered the group or, for a tag group, has the tag.
 func (n *Node) InGroup(group string) bool {
-	r := n.record(n.key)
+	r := n.roster.Self()
 	if service := groupService(group); service != "" {
 		return r.Advertised(service) != "" // every job asks this, and the node's own host needs no check
 	}
 	return claimsGroup(r, group)
 }
 
-// mayEnter reports whether the policy allows r in group. It may verify a certificate, so call it without n.mu.
+// mayEnter reports whether the policy allows r in group. It may verify a certificate, so call it without the roster's
+// lock.
 func (n *Node) mayEnter(r *roster.Record, group string) bool {
 	return n.permits(r, func(p *identity.Peer) bool { return n.identity.MayEnter(p, group) })
 }
@@ -121,15 +122,15 @@ type groupList struct {
 // keptGroups is the minimum number of recently used groups whose groupList a node keeps.
 const keptGroups = 1024
 
-// listGroup may verify certificates, so call it without n.mu.
+// listGroup may verify certificates, so call it without the roster's lock.
 func (n *Node) listGroup(group string) *groupList {
-	version, trust := n.view.settledVersion(), trustStateOf(n.identity)
+	version, trust := n.roster.Version(), trustStateOf(n.identity)
 	if g, ok := n.groups.Get(group, keptGroups); ok && g.version == version && g.trust == trust {
 		return g
 	}
 	g, service := &groupList{version: version, trust: trust}, groupService(group)
-	for _, r := range n.collect(n.table.Listed) {
-		claims, isUnfetched := claimsGroup(r, group), service != "" && unfetched(r, service)
+	for _, r := range n.roster.Listed() {
+		claims, isUnfetched := claimsGroup(r, group), service != "" && r.NeedsFetch(service)
 		if claims || isUnfetched {
 			g.records = append(g.records, r)
 		}
@@ -163,8 +164,8 @@ func (n *Node) GroupMembers(group string) ([]string, error) {
 	if err := valid.Group(group); err != nil {
 		return nil, err
 	}
-	gap := n.demand.gap(group, "")
-	due, missing := n.catalog.demandAll(group, "")
+	gap := n.lookups.gap(group, "")
+	due, missing := n.demandAll(group, "")
 	list := n.listGroup(group)
 	names := slices.Clone(list.names)
 	switch {
@@ -187,16 +188,16 @@ func (n *Node) GroupMembers(group string) ([]string, error) {
 
 func (n *Node) emptyGroupError(group string) error {
 	e := &LookupError{Node: group, Similar: slices.Clone(n.listGroup(group).similar()), Err: ErrEmptyGroup}
-	n.mu.RLock()
-	defer n.mu.RUnlock()
-	e.Refusal = n.refusalIfAloneLocked()
+	n.roster.RLock()
+	defer n.roster.RUnlock()
+	e.Refusal = n.lookups.refusalIfAloneLocked()
 	return e
 }
 
 func (n *Node) similarTargets(group string) []string {
 	targets := slices.Collect(maps.Keys(n.Groups()))
 	var exact []string // exact matches, such as "@role=web" or the node "web" for "@web"
-	for _, r := range n.live() {
+	for _, r := range n.roster.Live() {
 		if r.Name == group[1:] {
 			exact = append(exact, r.Name)
 		}
@@ -218,7 +219,7 @@ func (n *Node) similarTargets(group string) []string {
 // "@NAME".
 func (n *Node) Groups() map[string][]string {
 	groups := make(map[string][]string)
-	for _, r := range n.records() {
+	for _, r := range n.roster.Sorted() {
 		for _, group := range n.enteredGroups(r) {
 			groups[group] = append(groups[group], r.Name)
 		}
@@ -226,7 +227,7 @@ func (n *Node) Groups() map[string][]string {
 	return groups
 }
 
-func (a nodeAPI) OwnGroups() []string { return a.enteredGroups(a.record(a.key)) }
+func (a nodeAPI) OwnGroups() []string { return a.enteredGroups(a.roster.Self()) }
 
 // enteredGroups returns the groups, as "@NAME", that r has entered and that the policy allows. A node that is not
 // alive is in no group.
@@ -242,15 +243,13 @@ func (n *Node) enteredGroups(r *roster.Record) (groups []string) {
 
 // MayEnter reports whether this node's policy allows node to be a member of group.
 func (a nodeAPI) MayEnter(node, group string) bool {
-	a.mu.RLock()
-	r := a.findLocked(node)
-	a.mu.RUnlock()
+	r := a.roster.Find(node)
 	return r != nil && a.mayEnter(r, group)
 }
 
 // GroupsChanged returns a channel that is closed the next time a member or the policy changes, or when the
 // node stops. To avoid missing a change, call it before [Node.GroupMembers].
-func (a nodeAPI) GroupsChanged() <-chan struct{} { return a.view.nextChange() }
+func (a nodeAPI) GroupsChanged() <-chan struct{} { return a.roster.NextChange() }
 
 // Expected returns the members, other than this node, that a message to group should reach. An empty group
 // means the whole cluster. The result includes live members, failed members, and members that left within
@@ -264,7 +263,7 @@ func (a nodeAPI) Expected(group string, leftWithin time.Duration) map[string]err
 	expected := make(map[string]error)
 	var records []*roster.Record
 	if group == "" {
-		records = n.collect(n.table.Listed)
+		records = n.roster.Listed()
 	} else {
 		records = n.listGroup(group).records
 	}
@@ -272,12 +271,12 @@ func (a nodeAPI) Expected(group string, leftWithin time.Duration) map[string]err
 		unsure := group != "" && !claimsGroup(r, group)
 		inGroup := group == "" || n.mayEnter(r, group)
 		if inGroup && r.Key != n.key && (r.Status != roster.Left || time.Since(r.Since) <= leftWithin) {
-			n.mu.RLock()
-			expected[r.Name] = n.listedErrorLocked(r.Name)
+			n.roster.RLock()
+			expected[r.Name] = n.lookups.listedErrorLocked(r.Name)
 			if unsure && expected[r.Name] == nil {
 				expected[r.Name] = notFetchedError(r)
 			}
-			n.mu.RUnlock()
+			n.roster.RUnlock()
 		}
 	}
 	return expected

@@ -9,25 +9,10 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cluster/internal/roster"
-	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/auth/pki"
 	"github.com/parley-mesh/parley/internal/friend"
 	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 )
-
-// listing returns a node that lists the records and runs no goroutines, so nothing but a call can notice a change.
-func listing(id *identity.Identity, records ...*roster.Record) *Node {
-	self := testRecord("self", 1, 1, Alive)
-	n := &Node{settings: &settings{}, key: self.Key, identity: id, table: roster.NewTable(self.Key, DefaultMaxMembers)}
-	n.demand, n.homes, n.view, n.joiner, n.verifier = newDemand(n), newHomes(n), newView(n), newJoiner(n), newVerifier(n)
-	n.catalog = &catalog{node: n}
-	friend.Own(&n.nodeFriend).Node = n
-	n.view.metPeer.Store(true)
-	for _, r := range append(records, self) {
-		n.table.Put(r)
-	}
-	return n
-}
 
 // offering returns the records of count members that have two tags and two services.
 func offering(count int) (records []*roster.Record) {
@@ -64,7 +49,7 @@ func TestGroupMembersReflectsChangesImmediately(t *testing.T) {
 		id := w.security(t, "self", pki.Leaf{}).Identity
 		n := listing(id, w.record(t, "brief", pki.Leaf{Lifetime: time.Minute}))
 		for _, name := range []string{"failed", "guest", "stolen", "web"} {
-			n.table.Put(w.record(t, name, pki.Leaf{}))
+			n.roster.StoreLocked(w.record(t, name, pki.Leaf{}))
 		}
 		check := func(when string, want ...string) {
 			t.Helper()
@@ -77,8 +62,8 @@ func TestGroupMembersReflectsChangesImmediately(t *testing.T) {
 			}
 		}
 		check("at first", "brief", "failed", "guest", "stolen", "web")
-		n.table.Put(n.table.Current("failed").With(roster.Failed))
-		n.view.advance()
+		n.roster.StoreLocked(n.table.Current("failed").With(roster.Failed))
+		n.roster.Invalidate()
 		check("after a failure", "brief", "guest", "stolen", "web")
 		changeIdentity(t, id, pki.FileRevoked, "node:stolen\n")
 		check("after a revocation", "brief", "guest", "web")
@@ -121,9 +106,8 @@ func TestMembersReflectsChangesImmediately(t *testing.T) {
 	n := listing(nil, records[1:]...)
 	check := func(when string) {
 		t.Helper()
-		n.view.advance()
 		var want []Member
-		for _, r := range n.records() {
+		for _, r := range n.roster.Sorted() {
 			want = append(want, newMember(r))
 		}
 		if got := n.Members(); !reflect.DeepEqual(got, want) {
@@ -131,11 +115,11 @@ func TestMembersReflectsChangesImmediately(t *testing.T) {
 		}
 	}
 	check("at first")
-	n.table.Put(records[0])
+	n.roster.StoreLocked(records[0])
 	check("after a join")
-	n.table.Put(records[2].With(roster.Failed))
+	n.roster.StoreLocked(records[2].With(roster.Failed))
 	check("after a failure")
-	n.table.Remove(records[1].Key)
+	n.roster.RemoveLocked(n.table.Get(records[1].Key))
 	check("after a removal")
 }
 
@@ -151,7 +135,7 @@ func BenchmarkMembersAfterChange(b *testing.B) {
 	n := listing(nil, offering(1000)...)
 	b.ReportAllocs()
 	for b.Loop() {
-		n.view.advance()
+		n.roster.Invalidate()
 		n.Members()
 	}
 }

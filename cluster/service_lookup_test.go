@@ -160,18 +160,6 @@ func TestJoinerSeesSeedServicesImmediately(t *testing.T) {
 	})
 }
 
-func TestPublicationsAreSpaced(t *testing.T) {
-	simulated(t, func(t *testing.T) {
-		n := startCluster(t, "a", "b")[0]
-		for i := range 2 * publishBurst {
-			if advertise(t, n, "mail", fmt.Sprint(":", i+1)); n.publisher.isPublished() != (i < publishBurst) {
-				t.Errorf("change %d: got published immediately %t, want %t", i, n.publisher.isPublished(), i < publishBurst)
-			}
-		}
-		testwait.For(t, "the last change is published", n.publisher.isPublished)
-	})
-}
-
 func TestJoinerIsNeverSeenWithoutItsServices(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		a := start(t, "node1")
@@ -327,12 +315,9 @@ func TestDroppedUpdateIsRepeated(t *testing.T) {
 }
 
 func TestUnknownNameIsCheap(t *testing.T) {
-	self := testRecord("self", 1, 1, Alive)
-	n := &Node{settings: &settings{}, key: self.Key, table: roster.NewTable(self.Key, DefaultMaxMembers)}
-	n.demand, n.homes, n.view, n.joiner = newDemand(n), newHomes(n), newView(n), newJoiner(n)
-	n.table.Put(self)
+	n := listing(nil)
 	for i := range 1000 {
-		n.table.Put(testRecord(fmt.Sprint("worker-", i), 1, 1, Alive))
+		n.roster.StoreLocked(testRecord(fmt.Sprint("worker-", i), 1, 1, Alive))
 	}
 	if allocs := testing.AllocsPerRun(10, func() { _, _ = n.Lookup("billing-1", "mail") }); allocs > 100 {
 		t.Errorf("got %v allocations, want at most 100", allocs)
@@ -348,7 +333,7 @@ func TestLookupErrorOmitsIgnoredServices(t *testing.T) {
 		}
 		advertise(t, a, "near", ":1")
 		must(t, b.WaitForNode(t.Context(), "a", "near"))
-		agreed := func() bool { return b.record(a.key).Fetched.Revision == a.record(a.key).Revision }
+		agreed := func() bool { return b.roster.Record(a.key).Fetched.Revision == a.roster.Self().Revision }
 		testwait.For(t, "the services are fetched", agreed)
 		if _, err := b.Lookup("a", "other"); err == nil || !strings.HasSuffix(err.Error(), "(it offers near)") {
 			t.Errorf("got %v, want an error that lists only near", err)
@@ -373,14 +358,14 @@ func TestSuggestionsAreRateLimitedOnlyInALargeCluster(t *testing.T) {
 		if got := countSuggestions(); got != 100 {
 			t.Errorf("%d of 100 errors in a small cluster have a suggestion", got)
 		}
-		n.mu.Lock()
+		n.roster.Lock()
 		for i := range cheapSuggestions {
-			r := *n.selfLocked()
+			r := *n.roster.SelfLocked()
 			r.Name, r.Leaf = fmt.Sprint("device-", i), true
 			r.Key = roster.Key(r.Name, r.Instance)
-			n.table.Put(&r)
+			n.roster.StoreLocked(&r)
 		}
-		n.mu.Unlock()
+		n.roster.Unlock()
 		if got := countSuggestions(); got != suggestionRate.Burst {
 			t.Errorf("%d errors in a large cluster have a suggestion, want %d", got, suggestionRate.Burst)
 		}

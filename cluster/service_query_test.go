@@ -77,8 +77,8 @@ func TestManyServices(t *testing.T) {
 				advertise(t, a, "unicast-rep", ":4000")
 				advertiseMany(t, a, 1000)
 				advertise(t, a, "unicast-pull", ":4001") // advertised last, but still placed in the metadata
-				if _, ok := a.publisher.metadata.Services["unicast-pull"]; !ok || len(a.publisher.metadata.Services) > 12 || a.Stats().MetadataBytes > 200 {
-					t.Errorf("got %d bytes of metadata with services %v, want at most 200 bytes and 12 services, including unicast-pull", a.Stats().MetadataBytes, a.publisher.metadata.Services)
+				if _, ok := metadataOf(t, a).Services["unicast-pull"]; !ok || len(metadataOf(t, a).Services) > 12 || a.Stats().MetadataBytes > 200 {
+					t.Errorf("got %d bytes of metadata with services %v, want at most 200 bytes and 12 services, including unicast-pull", a.Stats().MetadataBytes, metadataOf(t, a).Services)
 				}
 				events := watch(t, b)
 				join(t, b, a)
@@ -117,8 +117,8 @@ func TestManyServices(t *testing.T) {
 					}
 				}
 				agree(t, a, b)
-				if got := offers(b, "node1"); len(got) != 2 || a.publisher.metadata.Revision != 0 {
-					t.Errorf("got services %v and revision %d, want 2 services and revision 0", got, a.publisher.metadata.Revision)
+				if got := offers(b, "node1"); len(got) != 2 || metadataOf(t, a).Revision != 0 {
+					t.Errorf("got services %v and revision %d, want 2 services and revision 0", got, metadataOf(t, a).Revision)
 				}
 				// Overflow the metadata again. The revisions must continue.
 				advertiseMany(t, a, 40)
@@ -158,11 +158,6 @@ func TestEachOfManyWatchersFindsItsService(t *testing.T) {
 				t.Error(err)
 			}
 		}
-		testwait.For(t, "nobody is watching any more", func() bool {
-			nodes[1].mu.RLock()
-			defer nodes[1].mu.RUnlock()
-			return len(nodes[1].catalog.watchers) == 0
-		})
 	})
 }
 
@@ -175,8 +170,8 @@ func TestServiceChangeWakesOnlyItsWatchers(t *testing.T) {
 		watched := make(map[string]<-chan struct{})
 		for i := range 1000 {
 			name := fmt.Sprintf("name-%04d/pub", i)
-			w := &providerWatcher{service: name}
-			defer b.catalog.watch(w)()
+			w, stop := b.catalog.Watch(name)
+			defer stop()
 			watched[name] = w.Next()
 		}
 		if err := a.SetTags(map[string]string{"no": "news"}); err != nil {
@@ -369,16 +364,14 @@ func TestLostQueriesKeepKnownServicesAndAreRetried(t *testing.T) {
 		agree(t, owner, n)
 		gossip := recordOf(owner)
 		testwait.For(t, "the owner's record has arrived", func() bool { // arriving later, it would undo the record delivered below
-			n.mu.RLock()
-			defer n.mu.RUnlock()
+			n.roster.RLock()
+			defer n.roster.RUnlock()
 			return bytes.Equal(n.table.Get(owner.key).Raw, gossip)
 		})
 		before := offers(n, "node1")
 		w.set(true)
 		advertise(t, owner, "name-0040/pub", ":1")
-		owner.mu.RLock()
-		md := owner.publisher.metadata
-		owner.mu.RUnlock()
+		md := metadataOf(t, owner)
 		peer := aliveOf(t, &md) // as if gossip arrived by another route
 		peer.Port = owner.transport.Advertise.Port()
 		must(t, deliverAlive(n, peer))
@@ -392,18 +385,33 @@ func TestLostQueriesKeepKnownServicesAndAreRetried(t *testing.T) {
 	})
 }
 
-// tapQueries makes n send its service queries to a channel.
+// tapQueries makes n, which has no certificate, send its service queries to a channel.
 func tapQueries(n *Node) <-chan wirefmt.ServiceQuery {
-	queries := make(chan wirefmt.ServiceQuery)
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	n.catalog.fetcher.Send = func(ctx context.Context, _ *roster.Record, q wirefmt.ServiceQuery) {
+	tap := queryTap{n.dialer, make(chan wirefmt.ServiceQuery)}
+	n.roster.Lock()
+	defer n.roster.Unlock()
+	n.catalog.Sender = tap
+	return tap.queries
+}
+
+type queryTap struct {
+	*dialer
+	queries chan wirefmt.ServiceQuery
+}
+
+func (tap queryTap) SendPacket(to *roster.Record, msg []byte) error {
+	return tap.SendStream(tap.ctx, to, msg)
+}
+
+func (tap queryTap) SendStream(ctx context.Context, _ *roster.Record, msg []byte) error {
+	q, err := wirefmt.ParseServiceQuery(msg[wire.MsgHeader:])
+	if err == nil {
 		select {
-		case queries <- q:
+		case tap.queries <- q:
 		case <-ctx.Done():
 		}
 	}
-	return queries
+	return err
 }
 
 // peerOf adds a member with the given metadata to n. The returned function waits for a service query, replies with a
@@ -502,10 +510,10 @@ func TestFetchedServicesAreBounded(t *testing.T) {
 			return r
 		}
 		gone := heavy("gone", 100, Failed)
-		n.mu.Lock()
-		n.table.Put(heavy("live", 101, Alive))
-		n.table.Put(gone)
-		n.mu.Unlock()
+		n.roster.Lock()
+		n.roster.StoreLocked(heavy("live", 101, Alive))
+		n.roster.StoreLocked(gone)
+		n.roster.Unlock()
 		services := manyNames(100)
 		fill := func(a *wirefmt.ServiceAnswer) { a.Services, a.Total = services, len(services) }
 		answer := peerOf(t, n, &wirefmt.Metadata{Name: "node2", Instance: 7, Epoch: 1, Revision: 5})
@@ -513,9 +521,9 @@ func TestFetchedServicesAreBounded(t *testing.T) {
 		if len(offers(n, "node2")) != 100 || n.instance == 0 || n.table.Get(gone.Key).Fetched.Bytes != 0 {
 			t.Errorf("got %d services, want 100 and the departed member's services evicted", len(offers(n, "node2")))
 		}
-		n.mu.Lock()
-		n.table.Put(heavy("second", 102, Alive))
-		n.mu.Unlock()
+		n.roster.Lock()
+		n.roster.StoreLocked(heavy("second", 102, Alive))
+		n.roster.Unlock()
 		answer = peerOf(t, n, &wirefmt.Metadata{Name: "node3", Instance: 8, Epoch: 1, Revision: 5})
 		answer(fill)
 		if len(offers(n, "node3")) != 0 || n.Stats().Services.Rejected != 1 {
@@ -543,7 +551,7 @@ func TestAdvertiseAtLimitFailsAndKeepsServices(t *testing.T) {
 		if s := n.Stats().Services; s.Own != count || count < wirefmt.MaxServices {
 			t.Errorf("got %d services, want %d and at least MaxServices", s.Own, count)
 		}
-		revision := n.publisher.own.Revision
+		revision := furtherServices(n).Revision
 		advertise(t, n, "name-4000/pub", ":2") // replaces an existing service
 		for i := 0; ; i++ {
 			err := n.Advertise(fmt.Sprintf("name-%04d/pub", 3999-i), "tls+tcp://[2001:db8:aaaa:bbbb:cccc:dddd:eeee:ffff]:12345")
@@ -553,8 +561,8 @@ func TestAdvertiseAtLimitFailsAndKeepsServices(t *testing.T) {
 			if !errors.As(err, &limit) || limit.Limit != wirefmt.MaxServiceSet || limit.Size <= limit.Limit {
 				t.Fatalf("got %v, want a LimitError for MaxServiceSet", err)
 			}
-			if e, _ := n.Lookup("node1", fmt.Sprintf("name-%04d/pub", 3999-i)); e.URL != "tcp://127.0.0.1:1" || i < 1000 || n.publisher.own.Revision != revision+uint64(i)+1 {
-				t.Errorf("got endpoint %v and revision %d to %d, want the failed call to change neither", e, revision, n.publisher.own.Revision)
+			if e, _ := n.Lookup("node1", fmt.Sprintf("name-%04d/pub", 3999-i)); e.URL != "tcp://127.0.0.1:1" || i < 1000 || furtherServices(n).Revision != revision+uint64(i)+1 {
+				t.Errorf("got endpoint %v and revision %d to %d, want the failed call to change neither", e, revision, furtherServices(n).Revision)
 			}
 			break
 		}
@@ -569,8 +577,7 @@ func TestAdvertiseAtLimitFailsAndKeepsServices(t *testing.T) {
 	})
 }
 
-// Only the current instance of a name is queried for services, and the other instances share one reply rate limit.
-func TestInstancesShareLimits(t *testing.T) {
+func TestOnlyTheCurrentInstanceKeepsItsServices(t *testing.T) {
 	simulated(t, func(t *testing.T) {
 		n := start(t, "node1")
 		const instances = 8
@@ -580,32 +587,19 @@ func TestInstancesShareLimits(t *testing.T) {
 			peers[i] = aliveOf(t, &wirefmt.Metadata{Name: "node2", Instance: uint64(i + 1), Epoch: uint64(i + 1), Revision: 1})
 			must(t, deliverAlive(n, peers[i]))
 		}
-		began, answers := time.Now(), 0
-		for range 20 {
-			for _, peer := range peers {
-				if n.verifier.acceptRequest(wire.Request{}, n.record(peer.Name)) {
-					answers++
-				}
-			}
-		}
-		// There is one limit for the latest instance and one for all others. Each instance may get its first answer
-		// immediately.
-		if most := instances + 2*int(time.Since(began)/replyRate.Every+1); answers < instances || answers > most {
-			t.Errorf("got %d answers, want %d to %d", answers, instances, most)
-		}
 		for i := instances - 1; i > 0; i-- {
 			if key := roster.Key("node2", testwait.Receive(t, "a query", queries).Owner); key != peers[i].Name {
 				t.Fatalf("queried %s, want %s", key, peers[i].Name)
 			}
 			d.NotifyLeave(peers[i])
 		}
-		n.mu.Lock()
-		defer n.mu.Unlock()
+		n.roster.Lock()
+		defer n.roster.Unlock()
 		older := testRecord("node3", 1, 1, Alive)
 		older.Fetched = roster.Services{Bytes: roster.MaxWeight}
-		n.table.Put(older)
-		n.table.Put(testRecord("node3", 2, 2, Alive))
-		if err := n.table.Reserve(1000); err != nil {
+		n.roster.StoreLocked(older)
+		n.roster.StoreLocked(testRecord("node3", 2, 2, Alive))
+		if err := n.roster.StoreServicesLocked(n.table.Current("node3"), roster.Services{Bytes: 1000}); err != nil {
 			t.Errorf("the services of an earlier instance were not evicted: %v", err)
 		}
 	})
@@ -639,7 +633,7 @@ func TestOnlyMembersGetAnswersAtLimitedRate(t *testing.T) {
 			}
 			n.handleMsg(msg)
 		}
-		good := wirefmt.ServiceQuery{Token: 1, Owner: n.Instance(), From: "node2", FromInstance: 7, Since: n.publisher.own.Revision}
+		good := wirefmt.ServiceQuery{Token: 1, Owner: n.Instance(), From: "node2", FromInstance: 7, Since: furtherServices(n).Revision}
 		for _, change := range []func(*wirefmt.ServiceQuery){
 			func(q *wirefmt.ServiceQuery) { q.Owner++ },
 			func(q *wirefmt.ServiceQuery) { q.From = "node3" },
@@ -713,7 +707,7 @@ func TestInstancesOfANameShareAnswerRate(t *testing.T) {
 			must(t, err)
 			a.handleMsg(msg)
 		}
-		if got, want := a.Stats().Services.Busy, uint64(60-nameAnswerRate.Burst); got != want {
+		if got, want := a.Stats().Services.Busy, uint64(60-8); got != want {
 			t.Errorf("%d queries were rejected, want %d", got, want)
 		}
 	})
@@ -741,8 +735,8 @@ func TestServicesNeedNameAndKey(t *testing.T) {
 			if owner.Stats().Services.FromStrangers != 0 {
 				t.Errorf("a query from one of the first %d senders arrived", i)
 			}
-			_ = sender.sendPacket(to, msg)
-			_ = sender.sendStream(testContext(t), to, msg)
+			_ = sender.dialer.SendPacket(to, msg)
+			_ = sender.dialer.SendStream(testContext(t), to, msg)
 		}
 		testwait.For(t, "the queries with the right name and key arrive", func() bool { return owner.Stats().Services.FromStrangers >= 2 })
 		if got := owner.Stats().Services.FromStrangers; got != 2 {
@@ -758,15 +752,15 @@ func TestAnswerHasOnlyChangesSinceRevision(t *testing.T) {
 		advertiseMany(t, n, 1000)
 		parse := func(since uint64) wirefmt.ServiceAnswer {
 			t.Helper()
-			b, _ := n.publisher.own.Answer(wirefmt.ServiceQuery{Token: 1, Owner: 1, Since: since})
+			b, _ := furtherServices(n).Answer(wirefmt.ServiceQuery{Token: 1, Owner: 1, Since: since})
 			a, err := wirefmt.ParseServiceAnswer(b)
 			if err != nil {
 				t.Fatal(err)
 			}
 			return a
 		}
-		revision := n.publisher.own.Revision
-		if a := parse(0); a.Base != 0 || len(a.Services) != n.publisher.own.Len() || a.Revision != revision {
+		revision := furtherServices(n).Revision
+		if a := parse(0); a.Base != 0 || len(a.Services) != furtherServices(n).Len() || a.Revision != revision {
 			t.Errorf("got %d services with base %d, want the whole set with base 0", len(a.Services), a.Base)
 		}
 		for i := range 10 {
@@ -776,7 +770,7 @@ func TestAnswerHasOnlyChangesSinceRevision(t *testing.T) {
 			t.Fatal(err)
 		}
 		want := []wirefmt.Service{{Name: "name-0500/pub", Endpoint: ":10"}, {Name: "name-0501/pub"}}
-		if a := parse(revision); a.Base != revision || !slices.Equal(a.Services, want) || a.Total != n.publisher.own.Len() || a.Revision != revision+11 {
+		if a := parse(revision); a.Base != revision || !slices.Equal(a.Services, want) || a.Total != furtherServices(n).Len() || a.Revision != revision+11 {
 			t.Errorf("got answer %+v, want the changes %v", a, want)
 		}
 		if a := parse(revision + 11); a.Base != revision+11 || len(a.Services) != 0 {

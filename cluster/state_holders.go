@@ -23,24 +23,23 @@ func holdersOf(state string) wire.Selector { return wire.Selector{Kind: wire.Sel
 // request if a member with write access is alive or has been down for less than timeout. It reports whether this node
 // knows all the peers that it needs to sync the state.
 func (s *sharing) needHolders(state string, timeout time.Duration) (known bool) {
-	n := s.node
 	holders := holdersOf(state)
-	if !n.settings.LeavesOnDemand || share.IsReserved(state) || !n.isLeaf() && !n.settings.Observer {
+	if !s.settings.LeavesOnDemand || share.IsReserved(state) || !s.roster.IsLeaf() && !s.settings.Observer {
 		return true
 	}
-	hasWriter := slices.ContainsFunc(n.gossipers(), func(r *roster.Record) bool {
+	hasWriter := slices.ContainsFunc(s.roster.Gossipers(), func(r *roster.Record) bool {
 		isAvailable := r.Alive() || time.Since(r.Since) < timeout
 		return isAvailable && r.Matches(holders) && !s.isFalseMatch(state, r) && s.peerOf(r, state).Writes
 	})
-	n.mu.RLock()
-	defer n.mu.RUnlock()
+	s.roster.RLock()
+	defer s.roster.RUnlock()
 	switch {
-	case n.selfLocked().Leaf && !n.presence.hasListLocked():
+	case s.roster.IsLeaf() && !s.dialer.conns.HasListLocked():
 		return true // request nothing yet, because without a home all members appear to be down
 	case hasWriter:
-		return !n.demand.isAwaitedLocked(holders)
+		return !s.demand.IsAwaitedLocked(holders)
 	}
-	return n.demand.needLocked(holders)
+	return s.demand.NeedLocked(holders)
 }
 
 type stateAt struct{ state, member string }
@@ -48,12 +47,12 @@ type stateAt struct{ state, member string }
 // NoteNotShared records that a member's Bloom filter of states gave a false positive. The entry applies until the
 // filter changes.
 func (s *sharing) NoteNotShared(state string, peer share.Peer) {
-	r := s.node.record(roster.Key(peer.Name, peer.Instance))
-	if r == nil || r.Leaf || !s.node.settings.LeavesOnDemand {
+	r := s.roster.Record(roster.Key(peer.Name, peer.Instance))
+	if r == nil || r.Leaf || !s.settings.LeavesOnDemand {
 		return
 	}
 	if earlier, _ := s.falseMatches.Swap(stateAt{state, r.Name}, r.States); earlier != r.States {
-		s.node.view.noteChange()
+		s.roster.Wake()
 	}
 }
 

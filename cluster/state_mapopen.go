@@ -151,7 +151,7 @@ func (m *openMap) maintain(ctx context.Context, sh *share.Shared, step func() lw
 	fetches := await.Backoff{Min: time.Second, Max: 30 * time.Second}
 	var nextFetch time.Time
 	for ctx.Err() == nil {
-		members := m.node.view.nextChange()
+		members := m.node.roster.NextChange()
 		needs := step()
 		if needs.Forgotten {
 			sh.NoteForgotten()
@@ -214,9 +214,9 @@ type mapOwners struct {
 }
 
 func (o *mapOwners) find(instance uint64) (name string, listed bool) {
-	o.node.mu.RLock()
-	defer o.node.mu.RUnlock()
-	if version := o.node.view.version(); o.names == nil || version != o.version {
+	o.node.roster.RLock()
+	defer o.node.roster.RUnlock()
+	if version := o.node.roster.Version(); o.names == nil || version != o.version {
 		o.names, o.version = make(map[uint64]string, len(o.names)), version
 		for r := range o.node.table.Listed() {
 			if r.Alive() && !r.Observer && r.States != "" && r.States.MayHave(o.state) {

@@ -151,9 +151,8 @@ type Rejected struct {
 
 // counters holds a node's cumulative statistics. Its methods may be called under any other lock.
 type counters struct {
-	statsMu    sync.Mutex
-	stats      Stats // guarded by statsMu; callers only take a field's address, as in count(&n.stats.Malformed)
-	gossipAges meter.Histogram
+	statsMu sync.Mutex
+	stats   Stats // guarded by statsMu; callers only take a field's address, as in count(&n.stats.Malformed)
 }
 
 func (c *counters) count(counter *uint64) { c.add(counter, 1) }
@@ -184,6 +183,7 @@ func (n *Node) Stats() Stats {
 	s.Strangers.Pending = n.transport.Handshakes.Used()
 	s.Refusal = n.verifier.refusal()
 	n.dialer.addCounts(&s)
+	n.addCounts(&s)
 	s.Shared = SharedStats(n.sharing.Stats())
 	s.Missing = len(n.Missing())
 	for _, seed := range n.Seeds() {
@@ -191,16 +191,16 @@ func (n *Node) Stats() Stats {
 			s.DeadSeeds++
 		}
 	}
-	n.mu.RLock()
-	defer n.mu.RUnlock()
-	s.MetadataBytes = len(n.selfLocked().Raw)
+	n.roster.RLock()
+	defer n.roster.RUnlock()
+	s.MetadataBytes = len(n.roster.SelfLocked().Raw)
 	s.Observers = n.table.Observers
 	s.Leaves.Alive = n.table.Leaves
-	s.Leaves.Homes = n.homes.countLocked()
-	s.Leaves.Guests = n.homeServer.countLocked()
+	s.Leaves.Homes = len(n.conns.OwnLocked())
+	s.Leaves.Guests = len(n.conns.Leaves)
 	s.Leaves.Spliced, _ = n.dialer.RelayLoad()
-	s.Leaves.Moves = uint64(n.reachability.moveCountLocked())
-	s.Services.Own = n.publisher.serviceCountLocked()
+	s.Leaves.Moves = uint64(n.dialer.Moves())
+	s.Services.Own = n.publisher.ServiceCountLocked()
 	s.Services.Known = n.table.Fetched
 	s.Services.Bytes = n.table.Weight
 	s.Alive = n.table.CountListed(roster.Alive)
@@ -209,25 +209,43 @@ func (n *Node) Stats() Stats {
 	return s
 }
 
+// addCounts fills in the counters that the parts in other packages keep.
+func (n *Node) addCounts(s *Stats) {
+	rejected, c := &n.roster.Rejected, &n.catalog.Counts
+	s.Rejected.Departed = rejected.Departed.Load()
+	s.Rejected.Stale = rejected.Stale.Load()
+	s.Rejected.Members = rejected.Full.Load()
+	s.Rejected.Address += rejected.Contradictory.Load()
+	s.Rejected.Unsigned += rejected.Unsigned.Load()
+	s.Asked = n.liveness.Asked.Load()
+	s.Malformed += n.home.Malformed.Load() + c.Malformed.Load()
+	s.Leaves.Refused = n.home.Refused.Load()
+	s.Services = ServiceStats{
+		Asked: c.Asked.Load(), Learned: c.Learned.Load(), LearnedBytes: c.LearnedBytes.Load(), Lost: c.Lost.Load(),
+		Rejected: c.Rejected.Load(), Unasked: c.Unasked.Load(), Served: c.Served.Load(), ServedBytes: c.ServedBytes.Load(),
+		Unsent: c.Unsent.Load(), Busy: c.Busy.Load(), FromStrangers: c.FromStrangers.Load(), Elsewhere: n.roster.Elsewhere.Load(),
+	}
+}
+
 // ForeignPackets returns [Strangers.ForeignPackets]. A rising count may mean that this node missed a key
 // rotation.
 func (a nodeAPI) ForeignPackets() uint64 { return a.counts().Strangers.ForeignPackets }
 
 // GossipAges returns a histogram of gossip propagation delay: the age of each update to a member's record when
 // it arrived. Only signed records carry a timestamp, which comes from the member's clock.
-func (a nodeAPI) GossipAges() meter.Reading { return a.gossipAges.Read() }
+func (a nodeAPI) GossipAges() meter.Reading { return a.roster.Ages.Read() }
 
 // Usage returns the limits at which the node rejects or drops work, with their current usage.
 func (a nodeAPI) Usage() []meter.Limit {
 	n := a.Node
-	n.mu.RLock()
+	n.roster.RLock()
 	members := n.table.Used()
-	services := n.publisher.furtherServicesLocked().Len()
+	services := n.publisher.FurtherServicesLocked().Len()
 	fetched := n.table.Weight
-	leaves := n.homeServer.countLocked()
+	leaves := len(n.conns.Leaves)
 	allLeaves := n.table.Leaves
 	spliced, maxSpliced := n.dialer.RelayLoad()
-	n.mu.RUnlock()
+	n.roster.RUnlock()
 	return []meter.Limit{
 		meter.Count("members", members, n.settings.MaxMembers, "Config.Cluster.MaxMembers"),
 		meter.Count("leaves", leaves, max(n.settings.MaxLeaves, 1), "Config.Cluster.MaxLeaves"),

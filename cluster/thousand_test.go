@@ -34,9 +34,9 @@ func advertiseThousand(t testing.TB, n *Node) {
 
 // knows reports whether n knows all of owner's thousand names.
 func knows(n, owner *Node) bool {
-	n.mu.RLock()
-	defer n.mu.RUnlock()
-	r := n.findLocked(owner.name)
+	n.roster.RLock()
+	defer n.roster.RUnlock()
+	r := n.roster.FindLocked(owner.name)
 	return r != nil && len(r.Services)+r.Fetched.Len() >= thousand
 }
 

@@ -31,7 +31,7 @@ func TestNoDecisionDependsOnErrorText(t *testing.T) {
 			"agent.Agent.reload":          oneLine,
 			"agent.describeStop":          oneLine,
 			"cluster.explainExchange":     memberlist,
-			"cluster.logAdapter.Write":    memberlist,
+			"mlnet.LogAdapter.Write":      memberlist,
 			"sockerr.MentionsBrokenConn":  memberlist,
 			"fsutil.IsFull":               "bbolt keeps only the text of some errors",
 			"middlebox.IsAlert":           tls,

@@ -4,7 +4,6 @@ import (
 	"go/ast"
 	"go/parser"
 	"go/token"
-	"path"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -23,8 +22,7 @@ var (
 
 // TestLockedSuffix checks that a function ends in Locked if its comment says that the caller holds a lock.
 //
-// The suffix alone refers to the receiver's lock. Most parts of a cluster.Node need Node.mu instead, so comments in
-// that package must name the lock.
+// The suffix alone refers to the receiver's lock or, in the parts of a cluster.Node, to the roster's.
 func TestLockedSuffix(t *testing.T) {
 	root := filepath.Join("..", "..")
 	for _, f := range files(t, root) {
@@ -47,8 +45,6 @@ func TestLockedSuffix(t *testing.T) {
 				t.Errorf("%s: %s needs a lock; end its name in Locked", f.path, fn.Name)
 			case hasSuffix && saysNotHeld.MatchString(doc):
 				t.Errorf("%s: %s needs no lock; drop the suffix", f.path, fn.Name)
-			case hasSuffix && path.Dir(f.path) == "cluster" && !saysHeld.MatchString(doc):
-				t.Errorf(`%s: %s does not name its lock; say "Node.mu is held", or drop the suffix`, f.path, fn.Name)
 			}
 		}
 	}

@@ -1,113 +1,79 @@
 package architecture
 
 import (
-	"cmp"
 	"go/ast"
 	"go/parser"
 	"go/token"
 	"go/types"
-	"maps"
 	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
 )
 
-// partUses lists, for each part of a cluster.Node, the other parts whose fields or methods its own methods use.
-// Node itself connects the parts, and may use all of them.
-var partUses = map[string]string{
-	"agreement":      "timing",
-	"audience":       "homeServer",
-	"catalog":        "homes publisher verifier",
-	"conflicts":      "dialer joiner liveness publisher view",
-	"demand":         "dialer homes presence view",
-	"dialer":         "demand homeServer homes presence reachability verifier",
-	"gossipPort":     "dialer homeServer verifier view",
-	"homeServer":     "audience gossipPort presence publisher reachability sharing verifier",
-	"homes":          "dialer hostNetwork joiner presence publisher reachability view",
-	"hostNetwork":    "",
-	"joiner":         "agreement conflicts dialer gossipPort homes presence publisher reachability sharing timing topicDirectory verifier view",
-	"liveness":       "dialer joiner presence timing view",
-	"presence":       "conflicts demand dialer homeServer homes timing verifier",
-	"publisher":      "homes timing view",
-	"reachability":   "conflicts dialer homeServer homes hostNetwork joiner liveness presence publisher timing view",
-	"revocations":    "sharing verifier",
-	"rounds":         "timing",
-	"sharing":        "demand dialer homeServer presence publisher view",
-	"sites":          "demand homeServer presence",
-	"timing":         "view",
-	"topicDirectory": "catalog homeServer homes presence view",
-	"verifier":       "homeServer homes joiner liveness presence publisher revocations sharing view",
-	"view":           "",
-}
-
-// maxPartUses is the number of dependencies in partUses. It may only be lowered, so a new one must replace another.
-const maxPartUses = 104
-
-// adapters are the types whose methods count as those of a part.
-var adapters = map[string]string{"dialHost": "dialer"}
-
-func TestPartsOfCluster(t *testing.T) {
-	found := findPartUses(t)
-	for _, part := range slices.Sorted(maps.Keys(found)) {
-		listed, isListed := partUses[part]
-		if !isListed {
-			t.Errorf("%s is a new part of cluster.Node; list it in partUses and in docs/internals/membership.md", part)
-		}
-		for other, at := range found[part] {
-			if !slices.Contains(strings.Fields(listed), other) {
-				t.Errorf("%v: %s uses %s, which is a new dependency; it may use only: %s", at, part, other, listed)
-			}
-		}
-	}
-	if count := len(strings.Fields(strings.Join(slices.Collect(maps.Values(partUses)), " "))); count > maxPartUses {
-		t.Errorf("partUses lists %d dependencies, want at most %d; remove one before you add another", count, maxPartUses)
-	}
-	for part, listed := range partUses {
-		if found[part] == nil {
-			t.Errorf("cluster.Node has no part %s; remove it from partUses", part)
-		}
-		for other := range strings.FieldsSeq(listed) {
-			if _, uses := found[part][other]; !uses {
-				t.Errorf("%s no longer uses %s; remove that from partUses", part, other)
-			}
-		}
-	}
-}
-
-// findPartUses maps each part to the other parts that it uses, with the position of one such use.
-func findPartUses(t *testing.T) map[string]map[string]token.Position {
+// The parts of a cluster.Node are the fields of its struct parts. Each may use only the parts before it and never the
+// Node, so they form no cycle.
+func TestPartsOfClusterHaveNoCycle(t *testing.T) {
 	fset := token.NewFileSet()
 	sources := parsePackage(t, fset, filepath.Join("..", "..", "cluster"))
-	// Omitting the importer avoids compiling dependencies. The package's own types resolve despite the resulting
-	// errors.
+	// Omitting the importer avoids compiling dependencies. The package's own types resolve despite the resulting errors.
 	info := &types.Info{Types: make(map[ast.Expr]types.TypeAndValue)}
 	config := types.Config{Error: func(error) {}}
 	pkg, _ := config.Check("cluster", fset, sources, info)
 
-	// A part is a type in the package that a field of Node points to. settings is excluded because it is only data.
-	uses := make(map[string]map[string]token.Position)
-	for field := range pkg.Scope().Lookup("Node").Type().Underlying().(*types.Struct).Fields() {
-		if part := pointedTo(field.Type()); part != "" && part != "settings" {
-			uses[part] = make(map[string]token.Position)
+	// A part's level is its position, by the name of its field and of its type. Adapters have the level of their owner.
+	level := map[string]int{"core": 0}
+	var fields []string
+	for field := range pkg.Scope().Lookup("parts").Type().Underlying().(*types.Struct).Fields() {
+		fields = append(fields, field.Name())
+		if name := pointedTo(field.Type()); name != "" {
+			level[name] = len(fields)
 		}
 	}
+	level["dialHost"], level["trustHost"], level["charterLinks"] = level["dialer"], level["revocations"], level["revocations"]
+	level["Node"] = len(fields) + 1
+
 	for _, source := range sources {
 		for _, decl := range source.Decls {
-			part := receiverOf(decl)
-			part = cmp.Or(adapters[part], part)
-			if uses[part] == nil {
+			owner := ownerOf(decl)
+			own, isPart := level[owner]
+			if !isPart {
 				continue
 			}
 			for node := range ast.Preorder(decl) {
 				expr, _ := node.(ast.Expr)
-				if other := pointedTo(info.Types[expr].Type); other != part && uses[other] != nil {
-					uses[part][other] = fset.Position(node.Pos())
+				if used := pointedTo(info.Types[expr].Type); level[used] > own {
+					t.Errorf("%v: %s uses %s, which is above it; publish an event instead", fset.Position(node.Pos()), owner, used)
 				}
+			}
+			if fn, ok := decl.(*ast.FuncDecl); ok && fn.Name.Name == "assemble" {
+				checkAssembly(t, fset, fn, fields)
 			}
 		}
 	}
-	return uses
+}
+
+// checkAssembly covers the parts in other packages, and uses through interfaces and functions. It checks that each part
+// is built only from earlier ones.
+func checkAssembly(t *testing.T, fset *token.FileSet, assemble *ast.FuncDecl, fields []string) {
+	built := 0
+	for _, statement := range assemble.Body.List {
+		var builds ast.Node
+		if assign, ok := statement.(*ast.AssignStmt); ok && built < len(fields) && types.ExprString(assign.Lhs[0]) == "n."+fields[built] {
+			builds = assign.Lhs[0]
+		}
+		for node := range ast.Preorder(statement) {
+			if selector, ok := node.(*ast.SelectorExpr); ok && node != builds && types.ExprString(selector.X) == "n" && slices.Index(fields, selector.Sel.Name) >= built {
+				t.Errorf("%v: %s is used before its turn in the struct parts", fset.Position(node.Pos()), selector.Sel.Name)
+			}
+		}
+		if builds != nil {
+			built++
+		}
+	}
+	if built < len(fields) {
+		t.Errorf("assemble does not build %s in its turn", fields[built])
+	}
 }
 
 // parsePackage parses the files in dir, without the tests.
@@ -133,6 +99,14 @@ func pointedTo(t types.Type) string {
 		}
 	}
 	return ""
+}
+
+// ownerOf returns the type that decl declares or of which it is a method, or "".
+func ownerOf(decl ast.Decl) string {
+	if declaration, ok := decl.(*ast.GenDecl); ok && declaration.Tok == token.TYPE {
+		return declaration.Specs[0].(*ast.TypeSpec).Name.Name
+	}
+	return receiverOf(decl)
 }
 
 // receiverOf returns the type of which decl is a method, or "".

@@ -168,6 +168,14 @@ func (c *Conn) Send(kind byte, body []byte) bool {
 	return true
 }
 
+// SendOrClose is like Send, but closes the connection if the queue is full. It suits frames that describe a state, which
+// the next connection starts by sending again.
+func (c *Conn) SendOrClose(kind byte, body []byte) {
+	if !c.Send(kind, body) {
+		c.Close()
+	}
+}
+
 // Wake makes Run call Handler.More.
 func (c *Conn) Wake() { await.Signal(c.wake) }
 

@@ -1,17 +1,9 @@
-// Package roster holds what a node knows about the instances of a cluster. It has no locks and no goroutines.
-//
-// These numbers identify and order instances and their data:
-//
-//	Instance     random; distinguishes the runs of a node
-//	Epoch        orders the instances of a name
-//	incarnation  maintained by memberlist, and not signed; orders its messages about one instance
-//	Stamp        orders the signed records of one instance
-//	Revision     orders the sets of services of one instance
 package roster
 
 import (
 	"crypto/sha256"
 	"encoding/binary"
+	"errors"
 	"fmt"
 	"maps"
 	"net"
@@ -22,6 +14,7 @@ import (
 
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/codec"
+	"github.com/parley-mesh/parley/identity"
 	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 )
 
@@ -47,6 +40,14 @@ func NameOf(key string) string {
 const CookieTag = "parley/cookie"
 
 // Record describes one instance. A record in a Table is immutable, so reading it needs no lock.
+//
+// These numbers identify and order instances and their data:
+//
+//	Instance     random; distinguishes the runs of a node
+//	Epoch        orders the instances of a name
+//	incarnation  maintained by memberlist, and not signed; orders its messages about one instance
+//	Stamp        orders the signed records of one instance
+//	Revision     orders the sets of services of one instance
 type Record struct {
 	// The instance itself provides these fields.
 	wirefmt.Metadata // with Services expanded to full URLs
@@ -101,6 +102,8 @@ func New(addr netip.AddrPort, raw []byte, md wirefmt.Metadata, hosts *Hosts) *Re
 }
 
 func (r *Record) Alive() bool { return r != nil && r.Status == Alive }
+
+func (r *Record) IsRevoked() bool { return errors.Is(r.CertificateErr, identity.ErrRevoked) }
 
 func (r *Record) KnownSince() time.Time {
 	if r.Undated {
@@ -214,4 +217,9 @@ func (r *Record) url(endpoint string) string {
 		return "tls+tcp://" + net.JoinHostPort(r.Addr.Addr().String(), port)
 	}
 	return "tcp://" + net.JoinHostPort(r.Addr.Addr().String(), port)
+}
+
+// NeedsFetch reports whether the instance's services must be fetched to look up service, or any service if it is empty.
+func (r *Record) NeedsFetch(service string) bool {
+	return r.Behind() && (service == "" || r.Services[service] == "" && r.Filter.MayHave(service))
 }

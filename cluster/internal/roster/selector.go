@@ -1,6 +1,7 @@
 package roster
 
 import (
+	"slices"
 	"strings"
 
 	"github.com/parley-mesh/parley/cluster/internal/wire"
@@ -24,4 +25,12 @@ func (r *Record) Matches(s wire.Selector) bool {
 		return r.States != "" && r.States.MayHave(s.Text)
 	}
 	return false
+}
+
+func AnyMatches(records []*Record, s wire.Selector) bool {
+	return slices.ContainsFunc(records, func(r *Record) bool { return r.Matches(s) })
+}
+
+func AnyIsMember(records []*Record) bool {
+	return slices.ContainsFunc(records, func(r *Record) bool { return !r.Leaf })
 }

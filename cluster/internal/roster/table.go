@@ -13,7 +13,7 @@ import (
 // goodbyeRetention is how long a graceful leave is remembered. Gossip about the instance does not last that long.
 const goodbyeRetention = time.Minute
 
-// MaxWeight limits Table.Weight, the bytes of the services fetched from all nodes. At the limit, Table.Reserve drops
+// MaxWeight limits Table.Weight, the bytes of the services fetched from all nodes. At the limit, Table.reserve drops
 // the services of departed nodes, and then rejects new ones.
 const MaxWeight = 64 << 20
 
@@ -22,6 +22,8 @@ const MaxLeaves = 1 << 16
 
 // Table holds the records of a cluster. For each name, it keeps all live instances and the current one. The current
 // instance is the highest-ranked live instance or, if none is alive, the highest-ranked departed one.
+//
+// Other packages can only read a Table, and must hold the lock of its [Roster] to do so.
 type Table struct {
 	// These totals are read-only for callers.
 	Live      int    // live instances, observers included
@@ -56,7 +58,7 @@ type goodbye struct {
 	leaf bool
 }
 
-func NewTable(own string, maxMembers int) *Table {
+func newTable(own string, maxMembers int) *Table {
 	return &Table{
 		InMemberlist: make(map[string]uint64),
 		own:          own,
@@ -139,10 +141,10 @@ func (t *Table) HasCapacityFor(r *Record) bool {
 	return t.MayList(r.Name)
 }
 
-// Put inserts or replaces a record. It returns the name's current record before and after; either may be nil.
-func (t *Table) Put(r *Record) (before, after *Record) {
+// put inserts or replaces a record. It returns the name's current record before and after; either may be nil.
+func (t *Table) put(r *Record) (before, after *Record) {
 	before = t.Current(r.Name)
-	t.Remove(r.Key)
+	t.remove(r.Key)
 	t.instances[r.Key] = r
 	if !r.Leaf && !r.Observer {
 		t.gossipers[r.Key] = r
@@ -158,7 +160,7 @@ func (t *Table) Put(r *Record) (before, after *Record) {
 	return before, t.Current(r.Name)
 }
 
-func (t *Table) Remove(key string) {
+func (t *Table) remove(key string) {
 	r := t.instances[key]
 	if r == nil {
 		return
@@ -214,7 +216,7 @@ func (t *Table) rank(name string) {
 		if r.Alive() || r.Key == t.own || r.Status == Left && r.Supersedes(records[0]) && last.Alive() {
 			last = r
 		} else {
-			t.Remove(r.Key)
+			t.remove(r.Key)
 			t.noteReplaced(r)
 		}
 	}
@@ -243,13 +245,13 @@ func (t *Table) Former(name string) []uint64 {
 
 func (t *Table) evict(class *nameClass, limit int) {
 	if class.count > limit && len(class.departed) > 0 {
-		t.Remove(class.departed[0].current.Key)
+		t.remove(class.departed[0].current.Key)
 	}
 }
 
-// Expire drops old goodbyes, and left and failed instances older than the given ages. It reports whether it dropped
+// expire drops old goodbyes, and left and failed instances older than the given ages. It reports whether it dropped
 // any instance.
-func (t *Table) Expire(now time.Time, left, failed time.Duration) bool {
+func (t *Table) expire(now time.Time, left, failed time.Duration) bool {
 	before := t.Len()
 	for key, g := range t.goodbyes {
 		if now.Sub(g.time) <= goodbyeRetention {
@@ -262,16 +264,16 @@ func (t *Table) Expire(now time.Time, left, failed time.Duration) bool {
 	}
 	for key, r := range t.instances {
 		if age := now.Sub(r.Since); key != t.own && (r.Status == Left && age > left || r.Status == Failed && age > failed) {
-			t.Remove(key)
+			t.remove(key)
 		}
 	}
 	maps.DeleteFunc(t.replaced, func(name string, _ []uint64) bool { return t.names[name] == nil })
 	return t.Len() < before
 }
 
-// NoteGoodbye records that an instance has left gracefully. It reports whether the instance is alive in the table and
+// noteGoodbye records that an instance has left gracefully. It reports whether the instance is alive in the table and
 // was not already recorded as leaving.
-func (t *Table) NoteGoodbye(key string) bool {
+func (t *Table) noteGoodbye(key string) bool {
 	r := t.instances[key]
 	ofMembers := len(t.goodbyes) - t.leafGoodbyes
 	switch _, noted := t.goodbyes[key]; {
@@ -298,9 +300,9 @@ func (t *Table) HasAddress(key string, addr netip.AddrPort) bool {
 	return r != nil && r.Addr == addr || t.goodbyes[key].addr == addr
 }
 
-// Reserve returns an error if adding more bytes to Weight would exceed MaxWeight. If necessary, it first drops the
+// reserve returns an error if adding more bytes to Weight would exceed MaxWeight. If necessary, it first drops the
 // fetched services of departed and replaced instances.
-func (t *Table) Reserve(more int) error {
+func (t *Table) reserve(more int) error {
 	for r := range t.All() {
 		if t.Weight+more <= MaxWeight {
 			break
@@ -308,7 +310,7 @@ func (t *Table) Reserve(more int) error {
 		if r.Fetched.Bytes > 0 && r.Key != t.own && (!r.Alive() || t.Current(r.Name) != r) {
 			without := *r
 			without.Fetched = Services{}
-			t.Put(&without)
+			t.put(&without)
 		}
 	}
 	if t.Weight+more > MaxWeight {

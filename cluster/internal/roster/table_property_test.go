@@ -41,7 +41,7 @@ func (m *tableMachine) put(t *rapid.T) {
 		}
 		wantBefore := m.model.current(r.Name)
 		m.model.put(r)
-		if before, after := m.table.Put(r); before != wantBefore || after != m.model.current(r.Name) {
+		if before, after := m.table.put(r); before != wantBefore || after != m.model.current(r.Name) {
 			t.Fatalf("Put returned %v and %v, want %v and %v", before, after, wantBefore, m.model.current(r.Name))
 		}
 	}
@@ -49,7 +49,7 @@ func (m *tableMachine) put(t *rapid.T) {
 
 func (m *tableMachine) remove(t *rapid.T) {
 	key := anyKey.Draw(t, "key")
-	m.table.Remove(key)
+	m.table.remove(key)
 	m.model.remove(key)
 }
 
@@ -62,15 +62,15 @@ func (m *tableMachine) expire(t *rapid.T) {
 	}
 	before := len(m.model.records)
 	m.model.expire(time.Now(), retention)
-	if got, want := m.table.Expire(time.Now(), retention[Left], retention[Failed]), len(m.model.records) < before; got != want {
-		t.Fatalf("Expire returned %v, want %v", got, want)
+	if got, want := m.table.expire(time.Now(), retention[Left], retention[Failed]), len(m.model.records) < before; got != want {
+		t.Fatalf("expire returned %v, want %v", got, want)
 	}
 }
 
 func (m *tableMachine) noteGoodbye(t *rapid.T) {
 	for _, key := range rapid.SliceOfN(anyKey, 1, 4).Draw(t, "keys") {
-		if got, want := m.table.NoteGoodbye(key), m.model.noteGoodbye(key); got != want {
-			t.Fatalf("NoteGoodbye(%s) = %v, want %v", key, got, want)
+		if got, want := m.table.noteGoodbye(key), m.model.noteGoodbye(key); got != want {
+			t.Fatalf("noteGoodbye(%s) = %v, want %v", key, got, want)
 		}
 	}
 }
@@ -149,7 +149,7 @@ func (m *tableMachine) check(t *rapid.T) {
 func TestTableRanksLimitsAndExpiresInstances(t *testing.T) {
 	property.Check(t, 200, func(t *rapid.T) {
 		rapid.SyncTest(t, func(t *rapid.T) {
-			table := NewTable(Key("a", 1), rapid.IntRange(1, 5).Draw(t, "maxMembers"))
+			table := newTable(Key("a", 1), rapid.IntRange(1, 5).Draw(t, "maxMembers"))
 			table.maxLeaves = rapid.IntRange(1, 3).Draw(t, "maxLeaves")
 			m := &tableMachine{table: table, model: tableModel{
 				own: table.own, maxMembers: table.max, maxLeaves: table.maxLeaves, held: table.InMemberlist,

@@ -18,25 +18,25 @@ func testRecord(name string, instance, epoch uint64, status Status) *Record {
 }
 
 func TestDigestCoversLiveRecordsInAnyOrder(t *testing.T) {
-	a, b := NewTable("", 10), NewTable("", 10)
+	a, b := newTable("", 10), newTable("", 10)
 	var records []*Record
 	for i := range 5 {
 		records = append(records, testRecord(fmt.Sprintf("n%d", i), uint64(i+1), 1, Alive))
 	}
 	for i := range records {
-		a.Put(records[i])
-		b.Put(records[len(records)-1-i])
+		a.put(records[i])
+		b.put(records[len(records)-1-i])
 	}
 	if a.Digest != b.Digest || a.Digest == 0 {
 		t.Errorf("got digests %x and %x for two insertion orders, want them equal and non-zero", a.Digest, b.Digest)
 	}
 	before := a.Digest
 	change := func(what string, r *Record) {
-		a.Put(r)
+		a.put(r)
 		if a.Digest == before {
 			t.Errorf("changing %s does not change the digest", what)
 		}
-		a.Put(records[0])
+		a.put(records[0])
 		if a.Digest != before {
 			t.Errorf("undoing %s does not restore the digest", what)
 		}
@@ -58,7 +58,7 @@ func TestDigestCoversLiveRecordsInAnyOrder(t *testing.T) {
 		t.Error("the signature affects the digest")
 	}
 	for _, r := range records {
-		a.Remove(r.Key)
+		a.remove(r.Key)
 	}
 	if a.Digest != 0 {
 		t.Errorf("an empty table has digest %x, want 0", a.Digest)
@@ -69,13 +69,13 @@ func TestReserveEvictsOnlyServicesOfDepartedOrSupersededInstances(t *testing.T) 
 	const size = 1 << 20
 	for spare, want := range map[int]int{4: 4, 3: 3, 2: 2, 1: 2} { // in units of size
 		own := testRecord("own", 1, 1, Left)
-		table := NewTable(own.Key, 10)
+		table := newTable(own.Key, 10)
 		needed := []*Record{own, testRecord("alive", 2, 1, Alive), testRecord("restarted", 3, 2, Alive)}
 		for _, r := range append(needed, testRecord("restarted", 4, 1, Alive), testRecord("failed", 5, 1, Failed)) {
 			r.Fetched = Services{Bytes: size}
-			table.Put(r)
+			table.put(r)
 		}
-		err := table.Reserve(64<<20 - spare*size)
+		err := table.reserve(64<<20 - spare*size)
 		limit, isLimited := errors.AsType[*codec.LimitError](err)
 		if table.Weight != want*size || isLimited != (spare < want) || isLimited && limit.Size != 64<<20+size {
 			t.Errorf("with %d MiB to spare: got %d MiB and %v, want %d MiB", spare, table.Weight/size, err, want)

@@ -66,7 +66,7 @@ func firstAddress(addrs []netip.Addr) (best netip.Addr) {
 
 func IsLocal(network underlay.Network, ip netip.Addr) bool {
 	if underlay.HostOf(network) != nil {
-		return slices.ContainsFunc(underlay.NetworksOf(network), func(p netip.Prefix) bool { return p.Addr() == ip })
+		return IsOfHost(network, ip)
 	}
 	return slices.Contains(localAddrs(), ip)
 }
@@ -103,4 +103,9 @@ func OtherFamily(networks []netip.Prefix, ip, present netip.Addr) (best netip.Ad
 		}
 	}
 	return best
+}
+
+// IsOfHost reports whether ip is among the recently listed addresses of the host's interfaces.
+func IsOfHost(network underlay.Network, ip netip.Addr) bool {
+	return slices.ContainsFunc(underlay.NetworksOf(network), func(p netip.Prefix) bool { return p.Addr() == ip })
 }

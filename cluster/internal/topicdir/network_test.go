@@ -7,7 +7,6 @@ import (
 	"net/netip"
 	"os"
 	"slices"
-	"sync"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -93,6 +92,7 @@ func offeringTopics(r *roster.Record) *roster.Record {
 // node is a Directory with a fake Host.
 type node struct {
 	*Directory
+	roster      *roster.Roster
 	watched     map[string]*link // by the home's key
 	vouched     map[string]bool  // by the leaf's key
 	isIsolated  bool
@@ -104,7 +104,8 @@ type node struct {
 func (net *network) add(name string, r role) *node {
 	own := newRecord(name, r)
 	n := &node{watched: make(map[string]*link), vouched: make(map[string]bool), subscribers: make(map[wiring.TopicInstance]uint64)}
-	n.Directory = New(Config{Self: instanceOf(own), Context: net.ctx, Mu: new(sync.RWMutex), Table: roster.NewTable(own.Key, 100), Host: n})
+	n.roster = roster.Open(roster.Config{Key: own.Key, MaxMembers: 100})
+	n.Directory = New(Config{Self: instanceOf(own), Context: net.ctx, Mu: &n.roster.RWMutex, Table: n.roster.Table, Host: n})
 	n.store(own)
 	net.nodes = append(net.nodes, n)
 	go n.Run()
@@ -166,7 +167,7 @@ func (n *node) stored(i wiring.TopicInstance) (declaration *wire.Declaration) {
 func (n *node) store(r *roster.Record) {
 	n.locked(func() {
 		previous := n.table.Get(r.Key)
-		n.table.Put(r)
+		n.roster.StoreLocked(r)
 		n.RecordStoredLocked(previous, r)
 	})
 }

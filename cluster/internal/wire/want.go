@@ -146,3 +146,7 @@ func ParseNeighbors(b []byte) (names Neighbors, _ error) {
 	}
 	return result(r, names)
 }
+
+var EveryLeaf = Selector{Kind: SelectAll}
+
+func LeafNamed(name string) Selector { return Selector{Kind: SelectName, Text: name} }
