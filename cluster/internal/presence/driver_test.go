@@ -1,0 +1,63 @@
+package presence
+
+import (
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"pgregory.net/rapid"
+
+	"github.com/parley-mesh/parley/cluster/internal/parttest"
+	"github.com/parley-mesh/parley/cluster/internal/roster"
+	"github.com/parley-mesh/parley/cluster/internal/wire"
+	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
+)
+
+// A driver connects the model in model_test.go to a Tracker.
+type driver struct {
+	*fixture
+	conns map[string]*fakeHome
+}
+
+// startDriver runs a Tracker without homes until the case finishes. Call it inside rapid.SyncTest.
+func startDriver(t *rapid.T, asLeaf bool) *driver {
+	// The test's own T would run the node's cleanup outside the case's bubble, so the case stops the node instead.
+	d := &driver{fixture: start(new(testing.T), wirefmt.Metadata{Leaf: asLeaf}), conns: make(map[string]*fakeHome)}
+	t.Cleanup(d.node.Stop)
+	return d
+}
+
+func (d *driver) signRecord(peer string, isLeaf, isGoodbye bool) []byte {
+	stamp := uint64(1)
+	if isGoodbye {
+		stamp++
+	}
+	return parttest.Signed(wirefmt.Metadata{Name: peer, Instance: 1, Epoch: 1, Leaf: isLeaf, Leaving: isGoodbye}, stamp).Raw
+}
+
+func (d *driver) connect(home string)    { d.conns[home] = d.listedHome(home) }
+func (d *driver) disconnect(home string) { d.drop(d.conns[home]) }
+
+// deliver passes an entry from a connected home to the Tracker, and reports whether the Tracker closed that connection.
+func (d *driver) deliver(home string, entry wire.Entry) (closed bool) {
+	d.send(d.conns[home], entry)
+	return d.conns[home].closed.Load()
+}
+
+// settle waits until the Tracker is idle. It also unlists revoked peers, as package cluster does periodically.
+func (d *driver) settle() {
+	synctest.Wait()
+	for _, r := range d.Roster.Listed() {
+		err := d.node.CertificateError(r)
+		if r.Status != roster.Failed || err == nil {
+			continue
+		}
+		revoked := d.Roster.WithInvalidCertificate(r, err)
+		revoked.Since, revoked.Forgotten = r.Since, time.Since(r.Since) >= modelRevokedListed
+		d.node.Store(revoked)
+	}
+	synctest.Wait()
+}
+
+// record returns the record of a peer, even if it is Forgotten, or nil.
+func (d *driver) record(peer string) *roster.Record { return d.Roster.Current(peer) }
