@@ -41,8 +41,10 @@ func (d *driver) disconnect(home string) { d.drop(d.conns[home]) }
 // deliver passes an entry from a connected home to the Tracker, and reports whether the Tracker closed that connection.
 func (d *driver) deliver(home string, entry wire.Entry) (closed bool) {
 	d.send(d.conns[home], entry)
-	return d.conns[home].closed.Load()
+	return d.isClosed(home)
 }
+
+func (d *driver) isClosed(home string) bool { return d.conns[home].closed.Load() }
 
 // settle waits until the Tracker is idle. It also unlists revoked peers, as package cluster does periodically.
 func (d *driver) settle() {

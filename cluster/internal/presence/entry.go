@@ -14,8 +14,9 @@ import (
 
 // handleEntry applies a home's report about one instance.
 func (t *Tracker) handleEntry(hc *homeconn.Home, entry wire.Entry) {
-	identityChanged := t.Roster.TrustChanged()
+	trustChanged := t.Roster.TrustChanged()
 	r, list, err := t.verifyEntry(entry)
+	isNeededLater := err != nil && entry.Alive || errors.Is(err, charter.ErrUnknownGrant) || errors.Is(err, charter.ErrUnknownIssuer)
 	if err != nil {
 		t.Quiet.Warn("rejected a home's report about a node", "home", hc.Name, "err", err)
 		entry.Alive = false
@@ -27,8 +28,8 @@ func (t *Tracker) handleEntry(hc *homeconn.Home, entry wire.Entry) {
 		// The connection was dropped while the entry was verified, or the entry is about this node.
 		return
 	}
-	if f.listAgain == nil && (errors.Is(err, charter.ErrUnknownGrant) || errors.Is(err, charter.ErrUnknownIssuer)) {
-		f.listAgain = identityChanged
+	if isNeededLater {
+		f.listAgain = cmp.Or(f.listAgain, trustChanged)
 	}
 	delete(f.claimed, entry.Key)
 	delete(f.unlisted, entry.Key)
@@ -64,7 +65,10 @@ func (t *Tracker) handleEntry(hc *homeconn.Home, entry wire.Entry) {
 		t.applyAgeLocked(hc, entry, known)
 	}
 	// Keep reports only about live records. Reports about rejected ones would otherwise accumulate.
-	if !t.Table.Get(r.Key).Alive() {
+	if now := t.Table.Get(r.Key); !now.Alive() {
+		if hc.Alive[r.Key] && now != nil && now.CertificateErr != nil {
+			f.listAgain = cmp.Or(f.listAgain, trustChanged)
+		}
 		delete(hc.Alive, r.Key)
 	}
 	t.Reported.Publish(r)

@@ -16,8 +16,9 @@ type feed struct {
 	claimed  map[string]*roster.Record
 	unlisted map[string]bool // keys of formerly live nodes that the home's list omitted
 
-	// listAgain is set if this node rejected a record from the home because its charter lacks the record's invitation
-	// or issuer. The channel is closed when this node's identity changes, and the list must then be requested again.
+	// listAgain is set if this node rejected a report that it may need later: the node is reported as alive, or the
+	// charter lacks its invitation or issuer. The channel is closed when this node's trust changes, and the list must
+	// then be requested again. A home therefore cannot cause more than one reconnection per change.
 	listAgain <-chan struct{}
 
 	// referrals maps the key of each live leaf that this home does not serve to that leaf's homes. Only observers
@@ -73,8 +74,8 @@ func (t *Tracker) FollowLocked(hc *homeconn.Home, selection []*roster.Record) *w
 // the node keeps rejecting that record.
 var listAgainRate = pace.Rate{Every: 10 * time.Minute, Burst: 1}
 
-// ListAgainAfterNewCharter closes the connections on which entries were rejected under an earlier charter. A home does
-// not resend an unchanged entry, but a new connection resynchronizes the lists.
+// ListAgainAfterNewCharter closes the connections on which entries were rejected before this node's trust changed. A
+// home does not resend an unchanged entry, but a new connection resynchronizes the lists.
 func (t *Tracker) ListAgainAfterNewCharter() {
 	t.Roster.Lock()
 	defer t.Roster.Unlock()

@@ -71,13 +71,13 @@ func (p *modelPeer) withdraw(home string) {
 
 // vouch applies a home's valid report that the peer is alive. No report overrides a goodbye or a revocation.
 func (p *modelPeer) vouch(home string) {
+	p.reporters[home] = true
 	switch {
 	case p.status == roster.Left, p.invalid:
 	case p.isRevoked:
 		// The peer was already forgotten when it was revoked, so the node notices only now, and lists the failure anew.
 		p.since, p.forgotten, p.invalid = time.Now(), false, true
 	default:
-		p.reporters[home] = true
 		p.become(roster.Alive)
 	}
 }
@@ -148,7 +148,8 @@ type machine struct {
 
 	lists     map[string][]wire.HomeList // the lists that each leaf has signed, oldest first
 	connected map[string]bool
-	resynced  map[string]time.Time // when the node last closed each home's connection
+	resynced  map[string]time.Time // when the node last closed each home's connection for a missing record
+	rejected  map[string]bool      // the homes whose current connections have reported a revoked peer as alive
 }
 
 func checkModel(t *testing.T, cases int, asLeaf bool) {
@@ -160,6 +161,7 @@ func checkModel(t *testing.T, cases int, asLeaf bool) {
 				homes: []string{"home1", "home2", "home3"},
 				peers: []*modelPeer{{name: "leaf1", isLeaf: true}, {name: "leaf2", isLeaf: true}, {name: "member"}},
 				lists: make(map[string][]wire.HomeList), connected: make(map[string]bool), resynced: make(map[string]time.Time),
+				rejected: make(map[string]bool),
 			}
 			for _, p := range m.peers {
 				p.reporters = make(map[string]bool)
@@ -266,6 +268,7 @@ func (m *machine) report(t *rapid.T, home string, p *modelPeer, r modelReport) {
 	closed := m.driver.deliver(home, entry)
 
 	if r.hasRecord && p.isRevoked {
+		m.rejected[home] = m.rejected[home] || r.alive
 		r = modelReport{list: r.list} // a report with an invalid signature means that the home has lost the peer
 	}
 	p.withdraw(home) // each report replaces the home's previous one
@@ -278,6 +281,10 @@ func (m *machine) report(t *rapid.T, home string, p *modelPeer, r modelReport) {
 		p.hearAsLeaf(home, r)
 	default:
 		p.hearAsMember(home, r)
+	}
+	if p.invalid && p.reporters[home] {
+		delete(p.reporters, home)
+		m.rejected[home] = true
 	}
 	if closed != wantClosed {
 		t.Fatalf("the node closed the connection to %s: got %v, want %v", home, closed, wantClosed)
@@ -305,7 +312,7 @@ func (m *machine) connect(home string) {
 
 func (m *machine) disconnect(home string) {
 	if m.connected[home] {
-		m.connected[home] = false
+		m.connected[home], m.rejected[home] = false, false
 		m.driver.disconnect(home)
 		for _, p := range m.peers {
 			p.withdraw(home)
@@ -317,6 +324,15 @@ func (m *machine) toggleCertificate(t *rapid.T) {
 	p := m.drawPeer(t)
 	p.setRevoked(!p.isRevoked)
 	m.driver.setRevoked(p.name, p.isRevoked)
+	// A home does not repeat a rejected report, so the node reconnects to receive the home's full list.
+	for _, home := range m.homes {
+		if m.connected[home] && m.driver.isClosed(home) != m.rejected[home] {
+			t.Fatalf("the node closed the connection to %s: got %v, want %v", home, !m.rejected[home], m.rejected[home])
+		}
+		if m.rejected[home] {
+			m.disconnect(home)
+		}
+	}
 }
 
 // wait sleeps for less than the grace period, for more, or for long enough to unlist a revoked peer. Five units end

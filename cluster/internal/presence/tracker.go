@@ -88,9 +88,9 @@ func (t *Tracker) IsReportedAliveLocked(key string) bool {
 func (t *Tracker) ApplyReportLocked(r *roster.Record) {
 	known := t.Table.Get(r.Key)
 	switch {
-	case t.Table.HasLeft(r.Key), r.CertificateErr != nil:
+	case t.Table.HasLeft(r.Key), r.CertificateErr != nil && t.Roster.CertificateError(r) != nil:
 		// No home can undo a goodbye, or make a certificate valid. The roster would refuse too, but it would restart
-		// the time for which a revoked node stays listed.
+		// the time for which a revoked node stays listed. The record may not yet show that a revocation was lifted.
 	case known == nil && t.Roster.IsStaleLocked(r):
 		t.Roster.Rejected.Stale.Add(1)
 	case known == nil && !t.Table.HasCapacityFor(r):
