@@ -35,11 +35,11 @@ func (t *Tracker) handleEntry(hc *homeconn.Home, entry wire.Entry) {
 	delete(f.unlisted, entry.Key)
 	delete(hc.Alive, entry.Key)
 	f.noteReferral(entry)
-	r = cmp.Or(r, t.Table.Get(entry.Key))
+	known := t.Table.Get(entry.Key)
+	r = cmp.Or(r, known)
 	if r == nil && entry.Alive && !hc.Behind.Load() && t.Limiter.Allow("list again "+hc.Name, listAgainRate) {
 		hc.Close() // this node expired the record before the home did, so reconnect to resynchronize
 	}
-	known := t.Table.Get(entry.Key)
 	switch {
 	case r == nil:
 		return

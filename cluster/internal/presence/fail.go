@@ -75,9 +75,9 @@ func (t *Tracker) failUnheardLocked(key string) {
 	cutOff := t.Roster.IsLeaf() && !t.conns.IsOnlineLocked()
 	switch {
 	case !r.Alive() || !t.Roster.ReliesOnHomesLocked(r) || t.listening[key] != nil:
-		// The instance is already down, or memberlist or listenFor determines its liveness. The next case fails an
-		// observer immediately, and also a member whose failure a responsive home has confirmed.
+		// The instance is already down, or memberlist or listenFor determines its liveness.
 	case r.Observer || !r.Leaf && !cutOff:
+		// An observer fails immediately, as does a member whose failure a responsive home has confirmed.
 		t.Roster.StoreLocked(r.With(roster.Failed))
 	default:
 		// The instance may still be reachable directly, if it is a leaf or if this node has lost its own homes.

@@ -60,6 +60,7 @@ type Tracker struct {
 	failing    bool                          // failUnreported is running
 }
 
+// New returns a Tracker that reads the reports on all homes in conns. On a member, it also adds those connections.
 func New(env part.Env, conns *homeconn.Set, dialer Dialer, verifier Verifier) *Tracker {
 	t := &Tracker{
 		Env: env, conns: conns, dialer: dialer, verifier: verifier,
@@ -122,7 +123,7 @@ func (t *Tracker) ApplyHomeListLocked(key string, list wire.HomeList) {
 	}
 }
 
-// takeOverLocked starts the grace period of an instance that the homes now watch.
+// takeOverLocked starts the grace period of an instance if the homes now determine its liveness.
 func (t *Tracker) takeOverLocked(r *roster.Record) {
 	if known := t.Table.Get(r.Key); known != nil {
 		t.updateWatchLocked(known) // this node may have changed its role
