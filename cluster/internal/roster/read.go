@@ -37,6 +37,7 @@ func (rs *Roster) FindOrRevokedLocked(name string) *Record {
 	return nil
 }
 
+// IsReplacedLocked reports whether a higher-ranked live instance has r's name.
 func (rs *Roster) IsReplacedLocked(r *Record) bool {
 	current := rs.Table.Current(r.Name)
 	return current.Alive() && current.Key != r.Key && current.Supersedes(r)
@@ -66,12 +67,14 @@ func (rs *Roster) Find(name string) *Record {
 	return rs.FindLocked(name)
 }
 
+// Record returns the record of the instance with the given key, or nil.
 func (rs *Roster) Record(key string) *Record {
 	rs.RLock()
 	defer rs.RUnlock()
 	return rs.Table.Get(key)
 }
 
+// Current returns the record of the current instance of name, even if it is Forgotten, or nil.
 func (rs *Roster) Current(name string) *Record {
 	rs.RLock()
 	defer rs.RUnlock()

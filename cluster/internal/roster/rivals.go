@@ -6,7 +6,7 @@ import (
 )
 
 // A rival is another instance with this node's name: a duplicate, or an earlier run whose crash has not been detected.
-// Observers have no rivals, and are none.
+// An observer has no rivals, and is not a rival of any node.
 
 // NoteRivalLocked reports whether a signed record belongs to a rival. It remembers the highest-ranked one, even if the
 // table never stores it.

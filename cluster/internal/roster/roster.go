@@ -4,12 +4,12 @@
 // The roster does not detect failures. Each instance is watched by one of two sources, which are trusted differently:
 //
 //   - memberlist watches the members of a node that is itself a member. Anyone with the gossip key can forge its
-//     failure reports, so package cluster confirms each with a direct probe.
+//     failure reports, so package liveness confirms each with a direct probe.
 //   - The homes watch all other instances, and report over authenticated connections. Package presence decides which
 //     home to believe.
 //
-// A source calls [Roster.ApplyLocked] for an instance that it finds alive, and [Roster.FailLocked] for one that it does
-// not. No source can undo a goodbye, or list a node whose certificate is invalid.
+// A source calls [Roster.ApplyLocked] for an instance that it finds alive, and stores the status Failed for one that it
+// does not. No source can undo a goodbye, or list a node whose certificate is invalid.
 //
 // The lock also guards those fields of the other parts that must change together with the table. Throughout package
 // cluster and its parts, a function whose name ends in Locked needs this lock, unless its comment names another.
@@ -87,6 +87,7 @@ type Change struct {
 // instance that another has replaced.
 func (c Change) IsListed() bool { return c.Before != c.After }
 
+// Open returns an empty Roster. The caller must store this node's own record first.
 func Open(c Config) *Roster {
 	return &Roster{
 		Trust: c.Trust, Table: newTable(c.Key, c.MaxMembers),
@@ -100,6 +101,7 @@ func (rs *Roster) Gossiping() int64 { return rs.gossiping.Load() }
 // Living returns the number of live instances, including leaves.
 func (rs *Roster) Living() int { return int(rs.living.Load()) }
 
+// IsAlone reports whether no other instance is alive. Unlike IsAloneLocked, it counts observers.
 func (rs *Roster) IsAlone() bool { return rs.living.Load() < 2 }
 
 // IsLeaf reports whether this node is a leaf. It takes no lock, so the answer may be outdated unless the caller holds it.
