@@ -62,6 +62,7 @@ func (s *Set) handleMsg(_ *Home, kind byte, body []byte) error {
 	return nil
 }
 
+// AddLocked adds a connection that this node has dialed. The caller runs it, and then calls DropLocked.
 func (s *Set) AddLocked(hc *Home) {
 	hc.Alive = make(map[string]bool)
 	if s.Roster.IsLeaf() {
@@ -128,8 +129,10 @@ func (s *Set) IsOnlineLocked() bool {
 	return slices.ContainsFunc(s.OwnLocked(), func(hc *Home) bool { return !hc.IsLate() })
 }
 
+// IsHomelessLocked reports whether this node is a leaf without any home, responsive or not.
 func (s *Set) IsHomelessLocked() bool { return s.Roster.IsLeaf() && len(s.Homes) == 0 }
 
+// HasListLocked reports whether a connected home has sent its full member list.
 func (s *Set) HasListLocked() bool {
 	return slices.ContainsFunc(s.Homes, func(hc *Home) bool { return hc.Listed })
 }
