@@ -80,7 +80,7 @@ func (d *Demand) noteListedLocked(*homeconn.Home) {
 	await.Signal(d.wake)
 }
 
-func (d *Demand) homeFrame(hc *homeconn.Home, kind byte, body []byte) error {
+func (d *Demand) handleFrame(hc *homeconn.Home, kind byte, body []byte) error {
 	if kind != wire.FrameAnswer {
 		return nil
 	}
@@ -127,7 +127,7 @@ func (d *Demand) Count(ctx context.Context) (_ wiring.NodeCounts, ok bool) {
 	defer delete(d.unanswered, w)
 	for ctx.Err() == nil && !d.Stopping() {
 		changed := d.Roster.NextChange()
-		if _, waits := d.unanswered[w]; !waits {
+		if d.isKnownLocked(w) {
 			break
 		}
 		d.mu.Unlock()

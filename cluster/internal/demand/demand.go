@@ -41,8 +41,8 @@ type Demand struct {
 	counts     wiring.NodeCounts         // from the latest answer
 }
 
-// New returns a Demand that keeps the leaves to which a connection in open leads. Unless isEnabled, the node tracks all
-// leaves, and every selector counts as answered.
+// New returns a Demand, which the caller must Run. A leaf stays selected while open holds a connection to it. Unless
+// isEnabled is set, the node tracks all leaves, and every selector counts as answered.
 func New(env part.Env, homes *homeconn.Set, tracker *presence.Tracker, open *conns.Open, isEnabled bool) *Demand {
 	d := &Demand{
 		Env: env, isEnabled: isEnabled, conns: homes, presence: tracker, open: open,
@@ -59,8 +59,8 @@ func New(env part.Env, homes *homeconn.Set, tracker *presence.Tracker, open *con
 	homes.Connected.Subscribe(d.homeConnectedLocked)
 	homes.Listed.Subscribe(d.noteListedLocked)
 	homes.Dropped.Subscribe(d.homeDroppedLocked)
-	homes.Frames.Add(d.homeFrame)
-	tracker.Reported.Subscribe(func(r *roster.Record) { d.pruneNamesLocked(r.Name) }) // it may no longer match any selector
+	homes.Frames.Add(d.handleFrame)
+	tracker.Reported.Subscribe(func(r *roster.Record) { d.pruneNamesLocked(r.Name) }) // the leaf may no longer match a selector
 	return d
 }
 
@@ -107,8 +107,8 @@ func (d *Demand) NeedLocked(s wire.Selector) (known bool) {
 	return d.isKnownLocked(d.useLocked(s)) || all != nil && d.isKnownLocked(all)
 }
 
-// useLocked returns the want for s, or for wire.EveryLeaf if there are too many selectors. It creates the want if necessary,
-// and marks it as used. d.mu is held too.
+// useLocked returns the want for s, or for wire.EveryLeaf if there are too many selectors. It creates the want if
+// necessary, and marks it as used. d.mu is held too.
 func (d *Demand) useLocked(s wire.Selector) *want {
 	if d.wants[s] == nil && !d.hasCapacityLocked(s) {
 		s = wire.EveryLeaf
