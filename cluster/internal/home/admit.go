@@ -42,18 +42,18 @@ func (s *Server) admitClient(c *Client, shortage error) *wire.Refusal {
 		return &wire.Refusal{Cause: wire.RefusedPermanently, Text: err.Error()}
 	}
 	r := c.Record
-	// Limit the rate, because each leaf connection causes an update to all members.
-	if r.Leaf && !s.Limiter.Allow("hello "+r.Name, roster.InstanceRate) {
-		return forNow("too many connection attempts from this name")
-	}
 	if r.Leaf {
+		// Limit the rate, because each leaf connection causes an update to all members.
+		if !s.Limiter.Allow("hello "+r.Name, roster.InstanceRate) {
+			return forNow("too many connection attempts from this name")
+		}
 		if err := s.becomeHome(); err != nil {
 			return forNow(err.Error())
 		}
 	}
 	s.Roster.Lock()
 	defer s.Roster.Unlock()
-	all := s.clientsLike(r)
+	all := s.clientsLikeLocked(r)
 	earlier := all[r.Key]
 	switch {
 	case s.Stopping() || s.Roster.IsLeaf():
@@ -91,7 +91,7 @@ func (s *Server) admitClient(c *Client, shortage error) *wire.Refusal {
 	return nil
 }
 
-func (s *Server) clientsLike(r *roster.Record) map[string]*Client {
+func (s *Server) clientsLikeLocked(r *roster.Record) map[string]*Client {
 	if r.Leaf {
 		return s.leaves
 	}
@@ -164,7 +164,7 @@ func (s *Server) dropClient(c *Client) {
 
 func (s *Server) removeClientLocked(c *Client) {
 	key, name := c.Record.Key, clientNameOf(c.Record)
-	all := s.clientsLike(c.Record)
+	all := s.clientsLikeLocked(c.Record)
 	if all[key] != c {
 		return
 	}
@@ -182,6 +182,7 @@ func (s *Server) removeClientLocked(c *Client) {
 	}
 }
 
+// DisconnectAllLocked closes the connections of all leaves and watchers.
 func (s *Server) DisconnectAllLocked() {
 	for _, all := range []map[string]*Client{s.leaves, s.watchers} {
 		for _, c := range all {

@@ -21,8 +21,8 @@ const (
 	maxSelectorPause = 50 * time.Millisecond
 )
 
-// audience is a home's index of which clients receive updates about which leaves. A client with Config.LeavesOnDemand
-// chooses leaves with selectors (package demand), and other clients get wire.EveryLeaf. Leaves receive updates about all
+// audience is a home's index of which clients receive updates about which leaves. A client that tracks leaves on demand
+// chooses them with selectors (package demand), and other clients get wire.EveryLeaf. Leaves receive updates about all
 // members regardless of selectors.
 //
 // Selection is by name: if one instance matches, the client receives all instances of that name. The roster's lock
@@ -183,12 +183,11 @@ func (a *audience) isSelectedLocked(c *Client, name string) bool {
 			return true
 		}
 	}
-	return (c.Record.Leaf || c.listsDown()) && roster.AnyIsMember(instances)
+	return c.listsDown() && roster.AnyIsMember(instances)
 }
 
 // selectionLocked returns the instances about which c receives updates.
 func (a *audience) selectionLocked(c *Client) (selection []*roster.Record) {
-	table := a.Table
 	seen := make(map[*roster.Record]bool)
 	add := func(records iter.Seq[*roster.Record]) {
 		for r := range records {
@@ -199,11 +198,11 @@ func (a *audience) selectionLocked(c *Client) (selection []*roster.Record) {
 		}
 	}
 	if _, wantsAll := c.selectors[wire.EveryLeaf]; wantsAll {
-		add(table.All())
+		add(a.Table.All())
 		return selection
 	}
-	for r := range table.Gossipers() {
-		add(slices.Values(table.Instances(r.Name)))
+	for r := range a.Table.Gossipers() {
+		add(slices.Values(a.Table.Instances(r.Name)))
 	}
 	for s := range c.selectors {
 		add(a.matchesLocked(s))

@@ -56,7 +56,7 @@ func twinOf(bucket int) int { return (bucket + wire.Buckets/2) % wire.Buckets }
 
 // accepts reports whether r may be sent to c. A forgotten record is sent only if c.listsDown. A presumed failure is
 // normally not sent, because it could not be withdrawn later. The exception is a leaf's presumed failure for a client
-// with Config.LeavesOnDemand, which would otherwise report a leaf that is about to reconnect as unknown.
+// that uses selectors, which would otherwise report a leaf that is about to reconnect as unknown.
 func (c *Client) accepts(r *roster.Record) bool {
 	if r.Forgotten {
 		return c.listsDown() && !r.IsRevoked() // each node applies a revocation itself
@@ -112,7 +112,7 @@ func (s *Server) startFeed(c *Client, follow *wire.Follow) {
 		switch {
 		case r.Forgotten && (isNew || r.Status == roster.Failed && equal&(1<<bucket) != 0):
 			// The client does not list this forgotten node either.
-		case r.Forgotten, r.Status == roster.Left && isNew && c.listsDown():
+		case r.Forgotten, r.Status == roster.Left && isNew:
 			// Send the record, because the digests do not show whether the client has this goodbye.
 			c.pending[r.Key] = knownState{}
 		case equal&(1<<bucket) == 0, r.Status == roster.Left && equal&(1<<twinOf(bucket)) == 0:

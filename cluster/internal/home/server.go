@@ -66,7 +66,7 @@ type Server struct {
 	// Offer returns the user message that tells a leaf which broadcasts it may have missed, or nil.
 	Offer func(leaf *roster.Record) []byte
 
-	Refused, Malformed atomic.Uint64 // count clients and forwarded messages
+	Refused, Malformed atomic.Uint64 // count refused clients, and messages that were too large to forward
 
 	balancer *balancer
 
