@@ -56,18 +56,18 @@ func (l *Leaf) findHomes() {
 	defer cancel() // abandon pending attempts, for example if a late home has responded after all
 	var candidates []*roster.Record
 	var listed time.Time
-	var generation uint64
-	var policy <-chan struct{} // the value of Identity.Changed when candidates was computed
+	var version uint64
+	var policy <-chan struct{} // the value of Roster.TrustChanged when candidates was computed
 	var woke time.Time         // when the latest power-saving sleep ended
 	for l.needsHomes() && !l.Stopping() {
 		if time.Since(woke) >= wakeTime && l.sleep(l.Ctx) {
 			woke = time.Now()
 		}
-		if now := l.Roster.Version(); now != generation || policy != l.Roster.TrustChanged() || time.Since(listed) > part.ReloadInterval {
+		if now := l.Roster.Version(); now != version || policy != l.Roster.TrustChanged() || time.Since(listed) > part.ReloadInterval {
 			policy = l.Roster.TrustChanged()
 			candidates = l.Conns.Candidates()
 			listed = time.Now()
-			generation = now
+			version = now
 		}
 		delay := attemptRate.Every
 		if urgent := l.startAttempts(attempts, slices.Clone(candidates)); !urgent {

@@ -14,8 +14,8 @@ import (
 
 // This file implements joining as a leaf. The first home is a seed, or a member that the seed refers the leaf to.
 
-// Join joins the cluster as a leaf. It returns once the leaf has the member list. If it has to dial
-// the seed, it calls begin first and end afterward.
+// Join joins the cluster as a leaf. It returns once the leaf has the member list. If it has to dial the seed, it calls
+// begin first and end afterward.
 func (l *Leaf) Join(ctx context.Context, seed netip.AddrPort, begin func() (end func())) error {
 	release, err := l.lockSeed(ctx, seed)
 	if err != nil {
@@ -27,8 +27,7 @@ func (l *Leaf) Join(ctx context.Context, seed netip.AddrPort, begin func() (end 
 	l.Roster.RUnlock()
 	listed := l.candidatesAt(seed)
 	if admitted && (len(listed) > 0 && !online || slices.ContainsFunc(listed, (*roster.Record).Alive)) {
-		// Do not dial the seed, because Run already dials live members, and also failed ones while no home
-		// responds.
+		// Do not dial the seed, because Run already dials live members, and also failed ones while no home responds.
 		return l.awaitKnownSeed(ctx, seed)
 	}
 	defer begin()()

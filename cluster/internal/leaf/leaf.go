@@ -34,8 +34,8 @@ type Dialer interface {
 	// TryWithOthers calls try for addr and, if that node refuses, for the members that it suggests.
 	TryWithOthers(ctx context.Context, addr netip.AddrPort, try func(netip.AddrPort) error) error
 
-	Addr(member *roster.Record) netip.AddrPort
-	Candidates(member *roster.Record) []netip.AddrPort
+	Addr(member *roster.Record) netip.AddrPort         // the address to dial first
+	Candidates(member *roster.Record) []netip.AddrPort // all addresses at which member may be reached
 
 	CloseRelayedBy(home string) // the home has gone silent
 	AnnounceMove()              // tells the leaves that this leaf talks to about its new address

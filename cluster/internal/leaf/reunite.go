@@ -58,7 +58,7 @@ func (l *Leaf) introduceLocked() (apart bool) {
 				continue
 			}
 			apart = true
-			if l.Limiter.Allow("Introduce "+home.Key+other.Key, introductionRate) {
+			if l.Limiter.Allow("introduce "+home.Key+other.Key, introductionRate) {
 				hc.Send(wire.FrameMsg, wire.Addressed(home.Key, wire.UserMsg(wire.MsgRecord, other.Raw)))
 			}
 		}
