@@ -50,8 +50,7 @@ func (c *Catalog) answer(to *roster.Record, q wirefmt.ServiceQuery) bool {
 	if !q.Stream && c.sendAnswer(to, q, false) {
 		return true
 	}
-	limiter := c.Limiter
-	if !limiter.Allow("stream "+to.Key, streamAnswerRate) || !limiter.Allow("streams "+to.Name, nameAnswerRate) {
+	if !c.Limiter.Allow("stream "+to.Key, streamAnswerRate) || !c.Limiter.Allow("streams "+to.Name, nameAnswerRate) {
 		return false
 	}
 	return c.startStreamAnswer(to, q)

@@ -109,7 +109,7 @@ func (c *Catalog) FollowsLocked(r *roster.Record, service string) bool {
 	return isFollowed && r.Offer(service) != ""
 }
 
-// RepeatQueries restarts the pending fetches.
+// RepeatQueries restarts the pending fetches. It requires Prefetch, because it would otherwise only cancel them.
 func (c *Catalog) RepeatQueries() {
 	c.Roster.RLock()
 	defer c.Roster.RUnlock()

@@ -43,6 +43,7 @@ func (c *Catalog) answerTime(r *roster.Record) time.Duration {
 	return max(answer, 2*roundTrip)
 }
 
+// HandleAnswer passes an answer to the fetch that is waiting for it, without blocking.
 func (c *Catalog) HandleAnswer(payload []byte) {
 	var seal []byte
 	if c.IsSecured {

@@ -47,6 +47,7 @@ func (c *Catalog) updateWatcherLocked(w *Watcher, name string, r *roster.Record)
 // ProvidersLocked returns a copy of the providers, by name.
 func (w *Watcher) ProvidersLocked() map[string]codec.Endpoint { return maps.Clone(w.providers) }
 
+// Watch returns a Watcher that has the current providers of service, and follows them until stop is called.
 func (c *Catalog) Watch(service string) (_ *Watcher, stop func()) {
 	w := &Watcher{service: service, providers: make(map[string]codec.Endpoint), due: make(map[string]time.Time)}
 	c.Roster.Lock()
