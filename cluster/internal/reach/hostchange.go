@@ -68,16 +68,19 @@ func (re *Monitor) guessAgain(present netip.Addr) netip.Addr {
 	if simulated := underlay.HostOf(re.port.Network) != nil; simulated || present.IsLoopback() {
 		return ip
 	}
-
-	// The present address may be a stopgap, such as docker0's, chosen during boot or while the network was down.
-	re.Roster.RLock()
-	isStopgap := present != re.port.Advertise.Addr() || re.port.Guess != seeds.DefaultRoute && re.state != dialable
-	re.Roster.RUnlock()
-	if isStopgap && guess == seeds.DefaultRoute || !seeds.IsLocal(re.port.Network, present) {
+	if re.mayBeStopgap(present) && guess == seeds.DefaultRoute || !seeds.IsLocal(re.port.Network, present) {
 		// The default route has come up, or the host has lost the current address.
 		return ip
 	}
 	return present // keep the address if only the default route has changed, for example to a VPN
+}
+
+// mayBeStopgap reports whether the present address, such as docker0's, may have been chosen only because the network was
+// down or the host was booting.
+func (re *Monitor) mayBeStopgap(present netip.Addr) bool {
+	re.Roster.RLock()
+	defer re.Roster.RUnlock()
+	return present != re.port.Advertise.Addr() || re.port.Guess != seeds.DefaultRoute && re.state != dialable
 }
 
 func (re *Monitor) resolveAgain(present netip.Addr) netip.Addr {
@@ -109,7 +112,7 @@ func (re *Monitor) moveTo(ip netip.Addr) bool {
 		re.proven = scopeHost
 		re.Moves.Publish(ip)
 		re.Leaf.RedialLocked()
-		if re.state.isLeaf() { // a leaf calls NoteMove later, when it reconnects to a home
+		if re.state.isLeaf() { // package leaf calls NoteMove later, when it reconnects to a home
 			re.Dialer.ForgetAll()
 			return nil
 		}

@@ -8,25 +8,24 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/part"
 	"github.com/parley-mesh/parley/cluster/internal/seeds"
 	"github.com/parley-mesh/parley/internal/await"
-	"github.com/parley-mesh/parley/internal/net/oswatch"
 )
 
 // hostNetwork notifies the Monitor and the leaf when the host's links, addresses or routes change.
 type hostNetwork struct {
 	part.Env
 	savePower bool
-	watch     *oswatch.Watch
 	changed   await.Notifier
 	known     []string // the latest result of describe; only run uses it
 
-	peers    func() []netip.AddrPort // the addresses whose routes matter to a leaf
-	onChange func()
+	isWatched func() bool             // reports whether the OS sends change notifications; if not, the node must poll
+	peers     func() []netip.AddrPort // the addresses whose routes matter to a leaf
+	onChange  func()
 }
 
-func (h *hostNetwork) run() {
+func (h *hostNetwork) run(notifications <-chan struct{}) {
 	for {
 		select {
-		case <-h.watch.Changes():
+		case <-notifications:
 			h.noteReport(h.describe())
 		case <-h.Ctx.Done():
 			return
@@ -54,9 +53,6 @@ func (h *hostNetwork) noteReport(description []string) {
 	h.changed.Notify()
 	h.onChange()
 }
-
-// isWatched reports whether the OS sends change notifications. If not, the node must poll.
-func (h *hostNetwork) isWatched() bool { return h.watch.IsLive() }
 
 // polls returns a function that waits until the host's addresses should be polled again, and returns false if the
 // node stops. With OS notifications, frequent polling lasts only a few seconds after each change.

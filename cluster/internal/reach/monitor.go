@@ -47,11 +47,13 @@ type Dialer interface {
 
 // Leaf is the node's role as a leaf; see package leaf.
 type Leaf interface {
+	// Join joins as a leaf. If it has to dial the seed, it calls begin first, and end when the attempt has finished.
 	Join(ctx context.Context, seed netip.AddrPort, begin func() (end func())) error
-	IsAdmittedLocked() bool
-	RedialLocked()
+
+	IsAdmittedLocked() bool // a home has accepted the node since it became a leaf
+	RedialLocked()          // replaces the connections to the homes
 	NoteNetworkChange()
-	NextMove() <-chan struct{}
+	NextMove() <-chan struct{} // closed when the address of the leaf or of its router changes
 }
 
 // Failure describes a dial-back that did not arrive. It has the fields of cluster.DialBackError.
@@ -63,10 +65,10 @@ type Failure struct {
 	NoLeaf error
 }
 
-// Explanation is a Failure in words.
+// Explanation describes a Failure to the user.
 type Explanation interface {
 	error
-	Reason() string
+	Reason() string // describes only the failed check, for a node that has become a leaf
 }
 
 type Config struct {
@@ -80,10 +82,10 @@ type Config struct {
 	NoLeaf    error  // why the node cannot be a leaf, or nil
 	SavePower bool
 	Advertise seeds.HostPort // empty unless the user has set it
-	Lookup    seeds.Lookup
+	Lookup    seeds.Lookup   // resolves Advertise
 
-	HasSeed func() bool // reports whether the node has a seed other than itself
-	Explain func(Failure) Explanation
+	HasSeed func() bool               // reports whether the node has a seed other than itself
+	Explain func(Failure) Explanation // returns the error that the user sees
 }
 
 // Port describes the node's open gossip port.
@@ -120,7 +122,7 @@ type Monitor struct {
 
 func New(env part.Env, c Config) *Monitor {
 	re := &Monitor{Env: env, Config: c, reason: c.Forced, sought: make(chan netip.Addr, 1)}
-	re.host = &hostNetwork{Env: env, watch: c.Watch, savePower: c.SavePower, peers: re.poolAddrs, onChange: c.Leaf.NoteNetworkChange}
+	re.host = &hostNetwork{Env: env, savePower: c.SavePower, isWatched: c.Watch.IsLive, peers: re.poolAddrs, onChange: c.Leaf.NoteNetworkChange}
 	if re.Forced != "" {
 		re.state = undialable
 	}
@@ -131,8 +133,8 @@ func New(env part.Env, c Config) *Monitor {
 func (re *Monitor) Start(port Port) {
 	re.port = port
 	re.own.local = port.Advertise.Addr()
-	if re.host.watch.Changes() != nil {
-		re.Go(re.host.run)
+	if changes := re.Watch.Changes(); changes != nil {
+		re.Go(func() { re.host.run(changes) })
 	}
 	switch {
 	case port.Guess != "":

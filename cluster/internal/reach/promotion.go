@@ -40,7 +40,7 @@ func (re *Monitor) awaitDialable() {
 			backoff.Reset()
 			recheck = time.After(backoff.Next())
 		case from := <-re.sought:
-			if len(re.homes()) > 0 {
+			if re.hasHome() {
 				// This leaf has homes, so its refusal has already referred the joining node to members.
 				continue
 			}
@@ -66,10 +66,10 @@ func (re *Monitor) NoteSought(from netip.Addr) {
 	}
 }
 
-func (re *Monitor) homes() []*homeconn.Home {
+func (re *Monitor) hasHome() bool {
 	re.Roster.RLock()
 	defer re.Roster.RUnlock()
-	return slices.Clone(re.Conns.OwnLocked())
+	return len(re.Conns.OwnLocked()) > 0
 }
 
 // isStranded reports whether all members that could be homes have left, and this leaf has no seed that could return. No
