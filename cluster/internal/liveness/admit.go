@@ -63,7 +63,7 @@ func (s *Source) MergeRecord(raw []byte) *roster.Record {
 		// Record the unknown instance's goodbye, so that delayed gossip does not list it.
 		s.Roster.NoteGoodbyeLocked(r.Key)
 	case s.Table.HasLeft(r.Key), ownName:
-		// Ignore the record of an instance that has left. A rival is left to the node.
+		// Ignore the record of an instance that has left. Package cluster resolves conflicts with rivals.
 	case s.isTooOldLocked(r.Key):
 		// The record does not show the version, but an earlier message did.
 	case s.Roster.IsStaleLocked(r):

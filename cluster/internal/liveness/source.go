@@ -24,12 +24,12 @@ import (
 	"github.com/parley-mesh/parley/internal/limit/lru"
 )
 
-// Prober probes a member over a new stream. A probe returns nil if the very instance answers.
+// Prober probes a member over a new stream. A probe returns nil only if the instance in the record answers.
 type Prober interface {
 	PingDirect(ctx context.Context, r *roster.Record, timeout time.Duration) error
 	PingAnyPath(ctx context.Context, r *roster.Record, timeout time.Duration) error // may use a relay
-	LastPacket(r *roster.Record) time.Time                                          // when its gossip last arrived
-	HasHeard(r *roster.Record, within time.Duration) bool                           // its messages have arrived
+	LastPacket(r *roster.Record) time.Time                                          // when gossip from the member last arrived
+	HasHeard(r *roster.Record, within time.Duration) bool                           // whether other data from it has arrived recently
 }
 
 type Config struct {
