@@ -29,7 +29,7 @@ type Config struct {
 
 	Gossip      func() // makes memberlist read the record and queue it; the node then calls NotePublished
 	SendPacket  func(to *roster.Record, msg []byte) error
-	ClosedError func(op string) error
+	ClosedError func(op string) error // returns the error of Update once the node is stopping
 }
 
 // Publisher maintains this node's own record.

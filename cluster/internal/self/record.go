@@ -18,6 +18,7 @@ import (
 	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
 )
 
+// SignedWithLocked returns the certificate that the record is signed with, or nil.
 func (p *Publisher) SignedWithLocked() []byte { return p.signer }
 
 // FurtherServicesLocked returns the services that are not in the metadata.
@@ -26,7 +27,8 @@ func (p *Publisher) FurtherServicesLocked() servicesync.Own { return p.own }
 func (p *Publisher) ServiceCountLocked() int { return len(p.metadata.Services) + p.own.Len() }
 
 // FitLocked is like SetLocked, but makes space if the signed metadata is too large. It first moves the services out of
-// the metadata. If that is not enough, it replaces a large certificate with its fingerprint.
+// the metadata. If that is not enough, it replaces a large certificate with its fingerprint. The services stay moved
+// even if the change then fails.
 func (p *Publisher) FitLocked(change func(*wirefmt.Metadata)) error {
 	err := p.SetLocked(change)
 	if p.Identity == nil || !overLimit(err) {
@@ -54,6 +56,7 @@ func (p *Publisher) RefreshRecordLocked() error { return p.FitLocked(func(*wiref
 
 func overLimit(err error) bool { return errors.As(err, new(*codec.LimitError)) }
 
+// SetLocked changes the metadata, and stores the new record. On error, nothing changes.
 func (p *Publisher) SetLocked(change func(*wirefmt.Metadata)) error {
 	return p.setWithLocked(p.own, change)
 }

@@ -55,6 +55,7 @@ func (p *Publisher) SpreadCertificate() {
 	}
 }
 
+// SendCertificate sends r the certificate that SpreadCertificate last sent, if any.
 func (p *Publisher) SendCertificate(r *roster.Record) {
 	// Skip leaves, which get the certificate from their homes along with the record.
 	if packet := p.certificatePacket.Load(); packet != nil && !r.Leaf {

@@ -18,10 +18,9 @@ import (
 // anyHost allows all hosts, so that this node never filters out its own services.
 var anyHost = &roster.Hosts{Any: true}
 
-// AtOwnAddress returns the form in which to offer an endpoint.
+// AtOwnAddress returns the form in which to offer an endpoint. It replaces a wildcard host, or this node's current
+// address, with the initial address. Peers replace that with the current one, so the endpoint survives a move.
 func (p *Publisher) AtOwnAddress(endpoint string) string {
-	// Store the endpoint with this node's initial address as its host. Peers replace that with the current address, so
-	// the endpoint survives an address change.
 	first := p.advertise.Addr()
 	host, err := netip.ParseAddr(codec.Endpoint{URL: endpoint}.Host())
 	if err != nil || !host.IsUnspecified() {
@@ -34,7 +33,7 @@ func (p *Publisher) AtOwnAddress(endpoint string) string {
 	return roster.Rehost(endpoint, host, first)
 }
 
-// OfferLocked adds a service to the metadata if it fits, and to p.own otherwise.
+// OfferLocked adds a service to the metadata if it fits, and otherwise to the set that peers fetch.
 func (p *Publisher) OfferLocked(service, endpoint string) error {
 	if err := cmp.Or(valid.Service(service), codec.ValidEndpoint(endpoint)); err != nil || p.own.Get(service) == endpoint {
 		return err
@@ -49,6 +48,7 @@ func (p *Publisher) OfferLocked(service, endpoint string) error {
 	return p.changeOwnLocked(wirefmt.Service{Name: service, Endpoint: endpoint})
 }
 
+// RetractLocked removes a service, if the node offers it.
 func (p *Publisher) RetractLocked(service string) error {
 	if p.own.Get(service) != "" {
 		return p.changeOwnLocked(wirefmt.Service{Name: service})
