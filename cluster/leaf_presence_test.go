@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/parley-mesh/parley/cluster/internal/wire"
+	"github.com/parley-mesh/parley/internal/auth/pki"
 )
 
 // A partitioned leaf records a failure earlier than its homes do, so its copy of the record expires earlier.
@@ -31,5 +32,21 @@ func TestEntryWithoutAgeDoesNotResetDepartureTime(t *testing.T) {
 		if m, _ := s.a.Member("b"); m.Status != Failed || !m.Since.IsZero() {
 			t.Errorf("b is %s since %v, want failed since an unknown time", m.Status, m.Since)
 		}
+	})
+}
+
+// Homes report a leaf once per connection. A report that arrives while the leaf is revoked must not be lost for good.
+func TestLeafReturnsWhenItsRevocationIsLifted(t *testing.T) {
+	withGuardSite(t, func(t *testing.T, s *guardSite) {
+		s.setFile(pki.FileRevoked, "node:a\n", s.server)
+		s.server.roster.RLock()
+		s.server.conns.HangUpLocked("")
+		s.server.roster.RUnlock()
+		time.Sleep(10 * time.Second)
+		s.wantStatus(s.server, "a", Failed)
+
+		s.setFile(pki.FileRevoked, "# nobody\n", s.server)
+		time.Sleep(10 * time.Second)
+		s.wantStatus(s.server, "a", Alive)
 	})
 }
