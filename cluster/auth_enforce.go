@@ -96,7 +96,7 @@ func (e *enforcer) applyIdentity() {
 		e.log.Error("cannot sign with the new certificate; gossip keeps the old one", "err", err)
 	}
 	e.checkCertificates()
-	e.presence.ListAgainAfterNewCharter()
+	e.presence.ListAgainAfterTrustChange()
 	e.home.Retire()
 }
 

@@ -10,8 +10,8 @@ import (
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 )
 
-// ReplyRate limits the replies to one instance.
-var ReplyRate = pace.Rate{Every: 40 * time.Millisecond, Burst: 1}
+// replyRate limits the replies to one instance.
+var replyRate = pace.Rate{Every: 40 * time.Millisecond, Burst: 1}
 
 // parseRequest returns a request without verifying it.
 func (c *Catalog) parseRequest(kind byte, payload []byte) wire.Request {
@@ -21,7 +21,7 @@ func (c *Catalog) parseRequest(kind byte, payload []byte) wire.Request {
 	return wire.ParseRequest(kind, payload)
 }
 
-// acceptRequest reports whether q is authentic, is not a replay, and is within ReplyRate.
+// acceptRequest reports whether q is authentic, is not a replay, and is within replyRate.
 func (c *Catalog) acceptRequest(q wire.Request, from *roster.Record) bool {
 	if c.VerifySeal(from.Name, q.Seal, wire.PurposeRequest, q.Signed()...) != nil {
 		return false
@@ -39,12 +39,12 @@ func (c *Catalog) acceptRequest(q wire.Request, from *roster.Record) bool {
 		c.requestsSeen[key] = q.Number
 	}
 	if current := c.Table.Current(from.Name); current != nil && current.Key == from.Key {
-		return c.Limiter.Allow(key, ReplyRate)
+		return c.Limiter.Allow(key, replyRate)
 	}
 	// All instances of a name other than the current one share one rate limit, so that a peer cannot multiply its limit
 	// by creating instances and flood a third party with replies. The burst is for observers, several of which may use
 	// one certificate.
-	return c.Limiter.Allow(key[:2]+from.Name, pace.Rate{Every: ReplyRate.Every, Burst: 8})
+	return c.Limiter.Allow(key[:2]+from.Name, pace.Rate{Every: replyRate.Every, Burst: 8})
 }
 
 // signRequest returns the payload of a signed request. Without the signature, anyone with the gossip key could forge

@@ -39,14 +39,14 @@ func (f *fixture) wantAfter(w *Watcher, change func(), isNotified bool, provider
 func TestStoringARecordAndUpdatingWatchersAreAtomic(t *testing.T) {
 	run(t, func(f *fixture) {
 		w, _ := f.catalog.Watch("db")
-		f.observeFirstUnlock(func() { f.Store(record("a", 2, 0, gossiping("db", ":1"))) }, func() {
+		f.ObserveFirstUnlock(func() { f.Store(record("a", 2, 0, gossiping("db", ":1"))) }, func() {
 			f.want("providers with the record", providersOfLocked(w), "[a:1]")
 		})
 
 		b := record("b", 3, 1)
 		f.store(b)
 		body, _ := offering("db", ":2").Answer(wirefmt.ServiceQuery{Token: 7, Owner: b.Instance})
-		f.observeFirstUnlock(func() { f.want("error", f.catalog.storeServices(b, &servicesync.Answer{Body: body}), nil) }, func() {
+		f.ObserveFirstUnlock(func() { f.want("error", f.catalog.storeServices(b, &servicesync.Answer{Body: body}), nil) }, func() {
 			f.want("stored", f.Table.Get(b.Key).Offer("db"), ":2")
 			f.want("providers with the fetched services", providersOfLocked(w), "[a:1 b:2]")
 		})
@@ -56,7 +56,7 @@ func TestStoringARecordAndUpdatingWatchersAreAtomic(t *testing.T) {
 func TestFirstSnapshotAndLaterChangesAreAtomic(t *testing.T) {
 	run(t, func(f *fixture) {
 		f.store(record("a", 2, 0, gossiping("db", ":1")))
-		f.observeFirstUnlock(func() { f.catalog.Watch("db") }, func() {
+		f.ObserveFirstUnlock(func() { f.catalog.Watch("db") }, func() {
 			var subscribed [][]string
 			for w := range f.catalog.watchers {
 				subscribed = append(subscribed, providersOfLocked(w))

@@ -28,7 +28,7 @@ func TestAdmissionIsAtomic(t *testing.T) {
 		run(t, func(f *fixture) {
 			c, published := f.client(record("m", 2)), false
 			f.server.Admitted.Subscribe(func(*Client) { published = true })
-			f.observeFirstUnlock(func() { f.server.admitClient(c, nil) }, func() {
+			f.ObserveFirstUnlock(func() { f.server.admitClient(c, nil) }, func() {
 				f.want("registered and published", f.server.watchers[c.Record.Key] == c && published, true)
 			})
 		})
@@ -47,7 +47,7 @@ func TestRetireAndAdmissionAreAtomic(t *testing.T) {
 		run(t, func(f *fixture) {
 			f.store(updated(f.Roster.Self(), asHome))
 			c := f.client(record("a", 2, asLeaf))
-			f.observeFirstUnlock(func() { f.server.admitClient(c, nil) }, func() {
+			f.ObserveFirstUnlock(func() { f.server.admitClient(c, nil) }, func() {
 				f.want("had leaves", f.server.HadLeavesLocked(homeLinger), true)
 			})
 		})
@@ -55,7 +55,7 @@ func TestRetireAndAdmissionAreAtomic(t *testing.T) {
 	t.Run("Retire checks and clears together", func(t *testing.T) {
 		run(t, func(f *fixture) {
 			f.store(updated(f.Roster.Self(), asHome))
-			f.observeFirstUnlock(f.server.Retire, func() { f.want("is a home", f.Roster.SelfLocked().Home, false) })
+			f.ObserveFirstUnlock(f.server.Retire, func() { f.want("is a home", f.Roster.SelfLocked().Home, false) })
 		})
 	})
 }

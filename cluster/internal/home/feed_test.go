@@ -46,7 +46,7 @@ func TestSnapshotAndLaterChangesAreAtomic(t *testing.T) {
 		c, before, after := f.client(record("self", 2, asLeaf)), record("before", 3, asLeaf), record("after", 4, asLeaf)
 		f.server.admitClient(c, nil)
 		f.store(before)
-		f.observeFirstUnlock(func() { f.server.startFeed(c, new(wire.Follow)) }, func() {
+		f.ObserveFirstUnlock(func() { f.server.startFeed(c, new(wire.Follow)) }, func() {
 			_, inSnapshot := c.pending[before.Key]
 			_, isSubscribed := f.server.audience.clients[wire.EveryLeaf][c]
 			f.want("has the snapshot and is subscribed", inSnapshot && isSubscribed && c.listed != nil, true)

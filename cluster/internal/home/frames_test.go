@@ -20,7 +20,7 @@ func TestHomeListVouchingAndListingAreAtomic(t *testing.T) {
 		f.server.startFeed(m, new(wire.Follow))
 		clear(m.pending)
 		key, list := a.Record.Key, wire.HomeList{Number: 1, Homes: []string{"home", otherHome(true)}}.Append(nil)
-		f.observeFirstUnlock(func() { f.want("error", f.server.handleHomeList(a, list), nil) }, func() {
+		f.ObserveFirstUnlock(func() { f.want("error", f.server.handleHomeList(a, list), nil) }, func() {
 			entry := f.server.entryForWatcherLocked(key)
 			f.want("vouched", f.server.Conns.VouchesForLocked(key), true)
 			f.want("listed", f.Table.Get(key).Alive(), true)

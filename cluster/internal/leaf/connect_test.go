@@ -34,7 +34,7 @@ func TestAddingAHomeIsAtomic(t *testing.T) {
 			f.isSlow = true
 			hc := &homeconn.Home{Conn: f.serve("a"), Name: "a", Source: f.source}
 			f.leaf.Dialer = dialed{f, hc}
-			f.observeFirstUnlock(func() { _, _ = f.leaf.connect(f.Ctx, nil, f.members["a"].Addr, nil) }, func() {
+			f.ObserveFirstUnlock(func() { _, _ = f.leaf.connect(f.Ctx, nil, f.members["a"].Addr, nil) }, func() {
 				f.want("homes", fmt.Sprint(len(f.leaf.uplinks), len(f.leaf.Conns.Homes), f.Roster.SelfLocked().HomeList.Homes), "1 1 [a]")
 			})
 		})
@@ -57,7 +57,7 @@ func TestSigningStoringAndSendingAHomeListAreAtomic(t *testing.T) {
 		f.home("a").frames.take()
 		before := f.Roster.Self().HomeList
 		f.locked(func() { f.certificate = "renewed" })
-		f.observeFirstUnlock(f.leaf.SendRecord, func() {
+		f.ObserveFirstUnlock(f.leaf.SendRecord, func() {
 			stored := f.Roster.SelfLocked().HomeList
 			f.want("number", stored.Number, before.Number+1)
 			f.want("seal and certificate", string(stored.Seal)+" "+string(f.leaf.signedWith), "seal renewed")

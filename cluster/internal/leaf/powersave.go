@@ -18,7 +18,7 @@ const (
 	wakeTime  = 2 * attemptGap   // minimum time spent dialing between two sleeps
 )
 
-// sleep waits for the next homeconn.PowerSaveInterval tick if this leaf is in sleep mode. It reports whether it waited.
+// sleep waits for the next tick of homeconn.PowerSaveInterval if this leaf is in sleep mode. It reports whether it waited.
 func (l *Leaf) sleep(ctx context.Context) bool {
 	return l.sleepFor(ctx, l.Clock.Until(homeconn.PowerSaveInterval))
 }

@@ -47,7 +47,7 @@ type Publisher interface {
 	// the operation in errors.
 	Update(op string, change func() error) error
 
-	// FitLocked changes the metadata, signs it and stores the record. On error, nothing changes.
+	// FitLocked changes the metadata, signs it and stores the record. On error, the change is not applied.
 	FitLocked(change func(*wirefmt.Metadata)) error
 
 	AnnounceRecord() // sends the record directly to all members

@@ -5,6 +5,7 @@ import (
 	"context"
 	"log/slog"
 	"net/netip"
+	"runtime"
 	"sync"
 	"testing"
 	"time"
@@ -31,7 +32,7 @@ type Node struct {
 }
 
 // Start returns a Node whose own record is self. The test's cleanup stops it, and waits for its goroutines.
-func Start(t *testing.T, self *roster.Record) *Node {
+func Start(t interface{ Cleanup(func()) }, self *roster.Record) *Node {
 	ctx, cancel := context.WithCancel(context.Background())
 	tasks := new(await.TaskGroup)
 	n := &Node{Stop: func() {
@@ -65,6 +66,32 @@ func (n *Node) Store(records ...*roster.Record) {
 	for _, r := range records {
 		n.Roster.StoreLocked(r)
 	}
+}
+
+// ObserveFirstUnlock runs step, and calls observe as soon as step first releases the roster's write lock. An RWMutex
+// admits the waiting readers before the next writer, so observe sees any state that step exposes halfway.
+func (n *Node) ObserveFirstUnlock(step, observe func()) {
+	var tasks sync.WaitGroup
+	defer tasks.Wait()
+	n.Roster.RLock()
+	defer n.Roster.RUnlock()
+	tasks.Go(step)
+	for spins := 0; n.Roster.TryRLock(); spins++ { // fails once step waits for the write lock
+		n.Roster.RUnlock()
+		if spins == 1e7 {
+			panic("the step does not take the write lock")
+		}
+		runtime.Gosched()
+	}
+	started := make(chan struct{})
+	tasks.Go(func() {
+		close(started)
+		n.Roster.RLock()
+		defer n.Roster.RUnlock()
+		observe()
+	})
+	<-started
+	runtime.Gosched()
 }
 
 // Reject makes the certificate of name invalid, or valid again if err is nil.

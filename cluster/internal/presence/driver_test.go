@@ -1,16 +1,14 @@
 package presence
 
 import (
-	"testing"
 	"testing/synctest"
 	"time"
-
-	"pgregory.net/rapid"
 
 	"github.com/parley-mesh/parley/cluster/internal/parttest"
 	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/cluster/internal/wire"
 	"github.com/parley-mesh/parley/internal/protocol/wirefmt"
+	"pgregory.net/rapid"
 )
 
 // A driver connects the model in model_test.go to a Tracker.
@@ -21,10 +19,7 @@ type driver struct {
 
 // startDriver runs a Tracker without homes until the case finishes. Call it inside rapid.SyncTest.
 func startDriver(t *rapid.T, asLeaf bool) *driver {
-	// The test's own T would run the node's cleanup outside the case's bubble, so the case stops the node instead.
-	d := &driver{fixture: start(new(testing.T), wirefmt.Metadata{Leaf: asLeaf}), conns: make(map[string]*fakeHome)}
-	t.Cleanup(d.node.Stop)
-	return d
+	return &driver{fixture: start(t, wirefmt.Metadata{Leaf: asLeaf}), conns: make(map[string]*fakeHome)}
 }
 
 func (d *driver) signRecord(peer string, isLeaf, isGoodbye bool) []byte {

@@ -74,9 +74,9 @@ func (t *Tracker) FollowLocked(hc *homeconn.Home, selection []*roster.Record) *w
 // the node keeps rejecting that record.
 var listAgainRate = pace.Rate{Every: 10 * time.Minute, Burst: 1}
 
-// ListAgainAfterNewCharter closes the connections on which entries were rejected before this node's trust changed. A
+// ListAgainAfterTrustChange closes the connections on which entries were rejected before this node's trust changed. A
 // home does not resend an unchanged entry, but a new connection resynchronizes the lists.
-func (t *Tracker) ListAgainAfterNewCharter() {
+func (t *Tracker) ListAgainAfterTrustChange() {
 	t.Roster.Lock()
 	defer t.Roster.Unlock()
 	for hc, f := range t.feeds {

@@ -68,13 +68,13 @@ func TestRejectedReportsCauseAtMostOneReconnectionPerTrustChange(t *testing.T) {
 				h := f.listedHome("home")
 				for range 3 {
 					f.send(h, wire.Entry{Key: r.Key, Record: r.Raw, Alive: c.isAlive})
-					f.ListAgainAfterNewCharter()
+					f.ListAgainAfterTrustChange()
 				}
 				f.want("closed without a change", h.closed.Load(), false)
 
 				f.node.Reject("other", nil)
 				f.send(h, wire.Entry{Key: r.Key, Record: r.Raw, Alive: c.isAlive}) // does not postpone the reconnection
-				f.ListAgainAfterNewCharter()
+				f.ListAgainAfterTrustChange()
 				f.want("closed after a change", h.closed.Load(), c.reconnects)
 				f.drop(h)
 			}
