@@ -129,22 +129,20 @@ func (n *Node) assemble() {
 	}
 }
 
-// followRoster must run before assemble, so that the gate closes before any part announces a new peer.
-func (n *Node) followRoster() {
-	n.roster.Changes.Subscribe(func(c roster.Change) {
-		if !c.Record.Leaf {
-			n.agreement.noteChange()
-		}
-		if c.EndsIsolation && n.trust != nil {
+// subscribe connects the events of parts to those parts that do not subscribe themselves.
+func (n *Node) subscribe() {
+	n.roster.FirstPeers.Subscribe(func(*roster.Record) {
+		if n.trust != nil {
 			// Fetch any revocations that this node missed while it was alone, because they may include the new peer.
 			n.trust.MarkStale()
 		}
 	})
+	n.roster.Changes.Subscribe(func(c roster.Change) {
+		if !c.Record.Leaf {
+			n.agreement.noteChange()
+		}
+	})
 	n.roster.RoleChanges.Subscribe(func(own *roster.Record) { n.transport.Leaf.Store(own.Leaf) })
-}
-
-// subscribe connects the events of parts to those parts that do not subscribe themselves.
-func (n *Node) subscribe() {
 	n.adapter.OnSuspicion = n.rounds.Wake
 	n.conns.Frames.Add(n.verifier.handleKeyFrame)
 	n.publisher.Flushes.Subscribe(func(struct{}) { n.leaf.SendRecord() })

@@ -48,6 +48,7 @@ type Roster struct {
 
 	// These events are published with the lock held.
 	Changes     Feed[Change]
+	FirstPeers  Feed[*Record] // this node is no longer alone; published before any reader is woken
 	Removals    Feed[*Record] // see RemoveLocked
 	Goodbyes    Feed[*Record] // a live instance has said goodbye; its new status is stored next
 	Handovers   Feed[*Record] // the source that watches an instance may have changed; see ReliesOnHomesLocked
@@ -80,7 +81,6 @@ type Roster struct {
 type Change struct {
 	Previous, Record *Record // of the instance; Previous is nil for a new one
 	Before, After    *Record // the current records of its name; either may be nil
-	EndsIsolation    bool    // this node was alone until now
 }
 
 // IsListed reports whether the member list has changed. It has not if the record belongs to an observer, or to an

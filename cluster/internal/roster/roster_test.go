@@ -119,9 +119,9 @@ func TestCountsFollowTheLiveInstances(t *testing.T) {
 
 func TestIsolationEndsWithEachFirstLivePeer(t *testing.T) {
 	run(t, metadata{}, func(f *fixture) {
-		changes := collect(&f.Changes)
+		firstPeers := collect(&f.FirstPeers)
 		var joined time.Time
-		for i, step := range []struct {
+		for _, step := range []struct {
 			r    *roster.Record
 			ends bool
 		}{
@@ -136,7 +136,7 @@ func TestIsolationEndsWithEachFirstLivePeer(t *testing.T) {
 			if step.ends {
 				joined = time.Now()
 			}
-			f.want("ends isolation", (*changes)[i].EndsIsolation, step.ends)
+			f.want("ends isolation", slices.Contains(*firstPeers, step.r), step.ends)
 			f.want("joined at", f.JoinedAtLocked(), joined)
 		}
 	})

@@ -102,8 +102,8 @@ func (rs *Roster) StoreLocked(r *Record) {
 	wasAlone := rs.IsAlone()
 	rs.countLocked()
 	if wasAlone && !rs.IsAlone() {
-		c.EndsIsolation = true
 		rs.joinedAt = time.Now()
+		rs.FirstPeers.Publish(r)
 	}
 	if c.IsListed() {
 		rs.meetLocked(c.After)

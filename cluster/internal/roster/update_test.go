@@ -15,8 +15,11 @@ func TestStoringCountingAndPublishingAreAtomic(t *testing.T) {
 	run(t, metadata{}, func(f *fixture) {
 		r, version, changed := member("a"), f.Version(), f.NextChange()
 		changes := collect(&f.Changes)
+		f.FirstPeers.Subscribe(func(*roster.Record) {
+			f.want("visible before the first peer is published", f.HasMetPeer() || f.Version() != version || len(*changes) > 0, false)
+		})
 		f.Changes.Subscribe(func(c roster.Change) {
-			f.want("change", c, roster.Change{Record: r, After: r, EndsIsolation: true})
+			f.want("change", c, roster.Change{Record: r, After: r})
 			f.want("record", f.Table.Get(r.Key), r)
 			f.want("living", f.Living(), 2)
 			f.want("gossiping", f.Gossiping(), int64(2))
