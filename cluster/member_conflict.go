@@ -33,7 +33,7 @@ type conflicts struct {
 	publisher *self.Publisher
 	liveness  *liveness.Source
 
-	surrenders  roster.Feed[error]           // this node has been stopped, and must be torn down; no lock is held
+	surrenders  roster.Feed[struct{}]        // this node has been stopped, and must be torn down; no lock is held
 	isReleased  atomic.Bool                  // this node is shutting down, so a newcomer may take its name
 	drainChecks await.KeyedSemaphore[string] // the instances that isDraining is asking
 

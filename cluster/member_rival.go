@@ -110,6 +110,6 @@ func (c *conflicts) yield(holder netip.AddrPort) error {
 func (c *conflicts) surrender(holder netip.AddrPort, cause error) {
 	if c.stop(cause) {
 		c.log.Error("stopping, because another node has this node's name", "addr", holder.String()) // Node.Err has the details
-		c.surrenders.Publish(cause)
+		c.surrenders.Publish(struct{}{})
 	}
 }

@@ -4,7 +4,6 @@ import (
 	"errors"
 	"runtime"
 	"testing"
-	"testing/synctest"
 
 	"github.com/parley-mesh/parley/cluster/internal/roster"
 	"github.com/parley-mesh/parley/internal/testutil/testwait"
@@ -82,30 +81,6 @@ func TestForgettingAMemberAndItsAddressIsAtomic(t *testing.T) {
 		}
 		if _, err := a.Forget("b"); err != nil || hidden != 1 {
 			t.Errorf("got %v and %d changes, want one change", err, hidden)
-		}
-	})
-}
-
-// The transport must not pass gossip to memberlist once the roster relies on the homes.
-func TestRoleOfRosterAndTransportAreAtomic(t *testing.T) {
-	simulated(t, func(t *testing.T) {
-		s := &guardSite{t: t, testPKI: newPKI(t)}
-		s.home1 = s.start("home1")
-		n := s.start("hidden")
-		network(t).Firewall(n.address().Addr(), nil)
-		handovers := 0
-		n.roster.Lock()
-		n.roster.Handovers.Subscribe(func(*roster.Record) {
-			handovers++
-			if n.transport.Leaf.Load() != n.roster.IsLeaf() {
-				t.Error("the roster and the transport disagree on whether the node is a leaf")
-			}
-		})
-		n.roster.Unlock()
-		join(t, n, s.home1)
-		synctest.Wait()
-		if !n.Reach().Leaf || handovers == 0 {
-			t.Errorf("got leaf %t after %d handovers, want a leaf", n.Reach().Leaf, handovers)
 		}
 	})
 }

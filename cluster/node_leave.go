@@ -86,7 +86,7 @@ func (n *Node) Close() error {
 
 // retire finishes a node that has lost its name. It sends a goodbye for this instance only, so that members do not have to
 // detect its failure.
-func (n *Node) retire(error) {
+func (n *Node) retire(struct{}) {
 	go func() { // Close and Leave wait for this goroutine through n.done
 		// Let members learn of the newer instance first, so that they see a conflict rather than a node that left.
 		const headStart = 3 // gossip intervals

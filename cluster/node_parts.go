@@ -54,7 +54,7 @@ type parts struct {
 	joiner      *joiner      // joins, and rejoins
 }
 
-// assemble builds the parts. A part affects those above it only by publishing events.
+// assemble builds the parts. A part reaches those above it only through the events and handlers that they register.
 func (n *Node) assemble() {
 	c, s := n.core, n.settings
 	config := n.memberlistConfig()
@@ -142,7 +142,6 @@ func (n *Node) subscribe() {
 			n.agreement.noteChange()
 		}
 	})
-	n.roster.RoleChanges.Subscribe(func(own *roster.Record) { n.transport.Leaf.Store(own.Leaf) })
 	n.adapter.OnSuspicion = n.rounds.Wake
 	n.conns.Frames.Add(n.verifier.handleKeyFrame)
 	n.publisher.Flushes.Subscribe(func(struct{}) { n.leaf.SendRecord() })

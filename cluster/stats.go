@@ -155,17 +155,15 @@ type counters struct {
 	stats   Stats // guarded by statsMu; callers only take a field's address, as in count(&n.stats.Malformed)
 }
 
-func (c *counters) count(counter *uint64) { c.add(counter, 1) }
+func (c *counters) count(counter *uint64) {
+	c.statsMu.Lock()
+	defer c.statsMu.Unlock()
+	*counter++
+}
 
 func (c *counters) counted(counter *uint64, err error) error {
 	c.count(counter)
 	return err
-}
-
-func (c *counters) add(counter *uint64, delta int) {
-	c.statsMu.Lock()
-	defer c.statsMu.Unlock()
-	*counter += uint64(delta)
 }
 
 func (c *counters) counts() Stats {

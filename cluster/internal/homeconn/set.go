@@ -100,7 +100,7 @@ func (s *Set) HangUpLocked(name string) {
 
 // CheckLocked makes a leaf that saves power check immediately whether its homes are responsive.
 func (s *Set) CheckLocked() {
-	for _, hc := range s.Homes {
+	for _, hc := range s.OwnLocked() {
 		hc.Check()
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"net"
 	"net/netip"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -24,7 +25,7 @@ func withObserver(t *testing.T, test func(t *testing.T, observer *Transport, hom
 		n := simnet.New(1)
 		home := n.Start(homeAt.Addr())
 		defer home.Kill()
-		test(t, &Transport{Security: certified(t), Observer: true, Network: n.Start(homeAt.Addr().Next())}, home)
+		test(t, &Transport{Security: certified(t), Observer: true, Leaf: new(atomic.Bool), Network: n.Start(homeAt.Addr().Next())}, home)
 	})
 }
 

@@ -30,7 +30,8 @@ func (t *Tracker) FailUnlessReportedLocked(key string) {
 // failUnreported marks an instance as failed once no home has reported it as alive for the grace period. It returns
 // when no such instances remain.
 func (t *Tracker) failUnreported() {
-	// Count the grace period in steps, so that a stall of this process uses up only one step.
+	// Count the grace period in steps, so that a stall of this process uses up only one step. The first step may be
+	// partial, and does not count.
 	const steps = 12
 	for await.Sleep(t.Ctx, t.Grace()/steps) {
 		t.Roster.Lock()
@@ -103,7 +104,7 @@ func (t *Tracker) listenFor(ctx context.Context, r *roster.Record, cutOff bool) 
 	alive := t.dialer.HasHeard(r, t.Grace()) || cutOff && isNeighbor()
 	for {
 		heardLately := t.dialer.HasHeard(r, returnTime)
-		delay := t.applyLiveness(ctx, r.Key, alive, heardLately)
+		delay := t.applyDirectEvidence(ctx, r.Key, alive, heardLately)
 		if !await.Sleep(ctx, delay) {
 			return
 		}
@@ -115,9 +116,9 @@ func (t *Tracker) listenFor(ctx context.Context, r *roster.Record, cutOff bool) 
 	}
 }
 
-// applyLiveness marks an instance as alive or failed, and returns the delay until the next check. A leaf without a
+// applyDirectEvidence marks an instance as alive or failed, and returns the delay until the next check. A leaf without a
 // home keeps checking failed neighbors, because no other node would report their return.
-func (t *Tracker) applyLiveness(ctx context.Context, key string, alive, heardLately bool) time.Duration {
+func (t *Tracker) applyDirectEvidence(ctx context.Context, key string, alive, heardLately bool) time.Duration {
 	t.Roster.Lock()
 	defer t.Roster.Unlock()
 	switch r := t.Table.Get(key); {

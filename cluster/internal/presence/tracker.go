@@ -7,6 +7,8 @@
 //
 // When the last report is withdrawn, or its connection is lost, a grace period lets the leaf find another home. The node
 // is then listed as failed, unless direct traffic shows that it is still running (fail.go).
+//
+// With the LAN profile, the grace period is 3 s, and a silent connection closes after 5 s.
 package presence
 
 import (

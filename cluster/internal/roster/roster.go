@@ -48,7 +48,7 @@ type Roster struct {
 
 	// These events are published with the lock held.
 	Changes     Feed[Change]
-	FirstPeers  Feed[*Record] // this node is no longer alone; published before any reader is woken
+	FirstPeers  Feed[*Record] // this node is no longer alone; published before IsAlone or HasMetPeer shows it
 	Removals    Feed[*Record] // see RemoveLocked
 	Goodbyes    Feed[*Record] // a live instance has said goodbye; its new status is stored next
 	Handovers   Feed[*Record] // the source that watches an instance may have changed; see ReliesOnHomesLocked
@@ -106,6 +106,9 @@ func (rs *Roster) IsAlone() bool { return rs.living.Load() < 2 }
 
 // IsLeaf reports whether this node is a leaf. It takes no lock, so the answer may be outdated unless the caller holds it.
 func (rs *Roster) IsLeaf() bool { return rs.isLeaf.Load() }
+
+// LeafFlag returns the variable behind IsLeaf, which the caller must not modify.
+func (rs *Roster) LeafFlag() *atomic.Bool { return &rs.isLeaf }
 
 // JoinedAtLocked returns when this node last stopped being alone.
 func (rs *Roster) JoinedAtLocked() time.Time { return rs.joinedAt }

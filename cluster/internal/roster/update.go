@@ -94,21 +94,21 @@ func (rs *Roster) HideLocked(r *Record) {
 
 // StoreLocked stores a record without comparing it with the known one, and publishes the change.
 func (rs *Roster) StoreLocked(r *Record) {
+	rs.version.Add(1) // first, so that a reader who sees any effect without the lock no longer trusts a cached result
 	c := Change{Previous: rs.Table.Get(r.Key), Record: r}
 	c.Before, c.After = rs.Table.put(r)
 	if r.Key == rs.key {
 		rs.isLeaf.Store(r.Leaf)
 	}
-	wasAlone := rs.IsAlone()
-	rs.countLocked()
-	if wasAlone && !rs.IsAlone() {
+	if rs.IsAlone() && rs.Table.Live > 1 {
 		rs.joinedAt = time.Now()
 		rs.FirstPeers.Publish(r)
 	}
+	rs.countLocked()
 	if c.IsListed() {
 		rs.meetLocked(c.After)
 	}
-	rs.advance()
+	rs.advanced.Notify()
 	rs.Changes.Publish(c)
 	if r.Observer && !r.Alive() && r.Key != rs.key {
 		rs.Table.remove(r.Key) // observers are never listed, so a departed one need not be kept

@@ -16,7 +16,8 @@ func TestStoringCountingAndPublishingAreAtomic(t *testing.T) {
 		r, version, changed := member("a"), f.Version(), f.NextChange()
 		changes := collect(&f.Changes)
 		f.FirstPeers.Subscribe(func(*roster.Record) {
-			f.want("visible before the first peer is published", f.HasMetPeer() || f.Version() != version || len(*changes) > 0, false)
+			f.want("visible before the first peer is published", f.HasMetPeer() || !f.IsAlone() || len(*changes) > 0, false)
+			f.want("version before the first peer is visible", f.Version(), version+1)
 		})
 		f.Changes.Subscribe(func(c roster.Change) {
 			f.want("change", c, roster.Change{Record: r, After: r})
