@@ -175,7 +175,8 @@ var securityClaims = map[string][]string{
 	"Groups": {"test/scenarios.TestGroupPolicy", "internal/auth/policy.TestNewPolicyMustSayWhoMayEnterAndOffer"},
 	"Fair shares": {
 		"cluster.TestNewInstancesAreRateLimitedPerName", "cluster.TestChecksOfOneNameAreLimited",
-		"cluster.TestInstancesShareLimits", "cluster.TestMemberLogIsRateLimitedPerName", "unicast/internal/once.TestFullKeysLeaveCapacityForSmallSenders",
+		"cluster/internal/catalog.TestEarlierInstancesOfANameShareOneLimit", "cluster.TestOnlyTheCurrentInstanceKeepsItsServices",
+		"cluster.TestMemberLogIsRateLimitedPerName", "unicast/internal/once.TestFullKeysLeaveCapacityForSmallSenders",
 		"unicast/internal/once.TestRestartingSenderEvictsOnlyItsOwnInstances", "broadcast.TestFloodDelaysOthersByOneMessageAndLosesOnlyItsOwn", "outbox/internal/inbox.TestOneSenderCannotEvictOthersStreams",
 		"outbox.TestForbiddenSender",
 	},
